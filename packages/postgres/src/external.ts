@@ -7,16 +7,19 @@ export {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
   inspectExternalServer,
+  readResumableSystemId,
   runPhysicalImport,
 } from './import/physical.ts';
 export { findLogicalCopyObstacles, findPhysicalCopyObstacles } from './import/preconditions.ts';
 export { type ImportResult } from './import/result.ts';
+export { dropImportSlots, type ImportSlot, importSlotName, listImportSlots } from './import/source-slots.ts';
 export {
   formatSubscriptionName,
   listSubscriptions,
   type SourceSubscription,
   SubscriptionHandover,
 } from './import/source-subscriptions.ts';
+export { listUnreadableUnloggedData } from './import/unlogged-data.ts';
 export {
   inspectServerAndInstallation,
   type ServerInspection,

@@ -231,7 +231,7 @@ export const ERROR_CATALOG = {
   'copy-unfinished': {
     message: 'The copy of {server} into {path} was interrupted.',
     action:
-      'Run the same `understudy up …` again: it starts from the beginning. Or delete what is there with `understudy destroy`.',
+      'Run the same `understudy up …` again. A physical copy that was following continues, and anything else starts from the beginning. Or give up with `understudy destroy`, which also drops the slots on that server.',
     exit: 'refused',
   },
   'init-failed': {
@@ -240,8 +240,9 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'still-following': {
-    message: 'The cluster in {path} has not started yet, because it is a copy that follows another server.',
-    action: 'When no application writes to that server any more, run `understudy cluster finish-import`.',
+    message: 'The cluster in {path} has not started yet, because it imports another server ({progress}).',
+    action:
+      'On that machine, `understudy status` has the details. When the copy follows and no application writes to that server any more, run `understudy cluster finish-import` there.',
     exit: 'noPrimary',
   },
   'cutover-refused': {
@@ -251,7 +252,7 @@ export const ERROR_CATALOG = {
   },
   'not-following': {
     message: 'The cluster in {path} does not follow another server.',
-    action: 'Only a copy that was begun with `understudy up --from postgresql://… --follow` needs to be finished.',
+    action: 'Only a copy that was begun with `--from postgresql://… --follow` needs to be finished.',
     exit: 'refused',
   },
   'restart-refused': {

@@ -26,7 +26,7 @@ import { readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { ensureSlot } from '../instance/slots.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
-import { NON_LISTENING_POSTMASTER_ARGS, shutDownPostmaster } from './import-streaming.ts';
+import { shutDownPostmaster } from './import-streaming.ts';
 
 /** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
 export interface BackupRepository {
@@ -191,6 +191,11 @@ async function runStandbyUntilCaughtUp(
     `restore_command=${repository.fetchWal}`,
     // Not `latest`: the repository may contain later timelines, from a copy that was restored and promoted elsewhere.
     `recovery_target_timeline=${timeline}`,
+    // Without hot standby, limits such as max_connections need not be as high as on the source.
+    'hot_standby=off',
+    'listen_addresses=',
+    // The whole directory is synced afterwards.
+    'fsync=off',
     'wal_retrieve_retry_interval=1s',
     'archive_mode=off',
     // Without recycling, the newest file in pg_wal shows the progress of replay.
@@ -205,7 +210,7 @@ async function runStandbyUntilCaughtUp(
       account,
       { ...paths, dataDirectory: staging, configFile: null },
       [],
-      [...NON_LISTENING_POSTMASTER_ARGS, ...recoveryArgs],
+      recoveryArgs,
     );
     if (
       await waitForCatchUp(postmaster, staging, applicationName, withSourceConnection, signal).finally(() =>

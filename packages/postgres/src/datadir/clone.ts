@@ -115,6 +115,12 @@ const connectionOptions = (signal: AbortSignal | undefined): ConnectionOptions =
   ...(signal && { signal }),
 });
 
+interface BaseBackupOptions extends Pick<CloneOptions, 'onProgress' | 'signal'> {
+  readonly retention: WalRetention;
+  /** Lets the backup wait this long for a lost link. PostgreSQL cannot resume a backup whose connection has ended. */
+  readonly maxInterruptionMs?: number;
+}
+
 /**
  * Unpacks a base backup of a running server into an empty directory, with the WAL that is written meanwhile. Throws
  * the same errors as cloneServer.
@@ -122,7 +128,7 @@ const connectionOptions = (signal: AbortSignal | undefined): ConnectionOptions =
 export async function receiveBaseBackup(
   spec: ServerSpec,
   source: Endpoint,
-  { retention, onProgress, signal }: Pick<CloneOptions, 'onProgress' | 'signal'> & { readonly retention: WalRetention },
+  { retention, onProgress, signal, maxInterruptionMs = 0 }: BaseBackupOptions,
   directory: string,
 ): Promise<CloneResult> {
   return await withConnection(source, connectionOptions(signal), async connection => {
@@ -130,6 +136,10 @@ export async function receiveBaseBackup(
       `SELECT catalog_version_no, bytes_per_wal_segment, pg_catalog.inet_client_port() AS client_port
         FROM pg_catalog.pg_control_system(), pg_catalog.pg_control_init()`,
     );
+    if (maxInterruptionMs > 0) {
+      connection.socket.setKeepAlive(true, maxInterruptionMs);
+      await connection.query(`SET tcp_user_timeout = 0; SET tcp_keepalives_idle = ${maxInterruptionMs / 1000}`);
+    }
     const { major } = spec.provider.version;
     const tablespaces = await queryTablespaceOids(connection);
     // Digests show damage in transit. TLS shows that too, and a connection within the machine has none. A loopback
@@ -140,6 +150,7 @@ export async function receiveBaseBackup(
     const wal = new BackupWalReceiver({
       source,
       retention,
+      maxInterruptionMs,
       account: spec.account,
       walDirectory: join(directory, 'pg_wal'),
       segmentBytes: Number(row?.['bytes_per_wal_segment']),

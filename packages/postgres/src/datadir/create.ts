@@ -35,17 +35,26 @@ export async function createDataDirectoryAtomically<T>(
   await rm(staging, { recursive: true, force: true });
   try {
     const result = await populate(staging);
-    await syncTree(staging);
-    signal?.throwIfAborted();
-    await moveWalToSavedLocation(account, paths, staging);
-    await rename(staging, paths.dataDirectory);
-    await syncDirectory(dirname(paths.dataDirectory));
-    await removeSavedWalLocation(paths);
+    await installStagingDirectory({ account, paths }, signal);
     return result;
   } catch (error) {
     await rm(staging, { recursive: true, force: true });
     throw error;
   }
+}
+
+/** Syncs the complete staging directory, and renames it to the data directory. Throws the signal's reason. */
+export async function installStagingDirectory(
+  { account, paths }: MemberAccountAndPaths,
+  signal?: AbortSignal,
+): Promise<void> {
+  const staging = stagingDirectoryPath(paths);
+  await syncTree(staging);
+  signal?.throwIfAborted();
+  await moveWalToSavedLocation(account, paths, staging);
+  await rename(staging, paths.dataDirectory);
+  await syncDirectory(dirname(paths.dataDirectory));
+  await removeSavedWalLocation(paths);
 }
 
 /** Writes the settings files for an isolated server, which has no upstream and cannot confirm commits to clients. */

@@ -2,10 +2,9 @@
 // was copied from (the source). Streaming ends when the operator has requested the cutover (`understudy cluster
 // finish-import`) and the copy has caught up.
 
-import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
-import { endOfLastRecord, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
-import { monotonicMs, pollUntil, trySignal, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
+import { endOfLastRecord, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { monotonicMs, sleep, succeeds, trySignal, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
@@ -16,8 +15,11 @@ import { writeManagedSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
+import { markWrongCopy, readWrongCopyMark } from '../instance/database-copies.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
 import { readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster, waitForExit } from '../instance/postmaster.ts';
+import { ensureSlot } from '../instance/slots.ts';
 import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
 
 /**
@@ -40,6 +42,8 @@ export interface ImportStreamingOptions {
    * continues a sentence that begins with the source's name, and includes the remedy. Repeated calls are harmless.
    */
   readonly onObstacle: (reason: string | null) => void;
+  /** Reports something that the operator must know, as a sentence without the final period. */
+  readonly onNote?: (note: string) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => ImportCutoverCommand;
   /** Called when a request has passed every check. Returns true if it was a dry run, so the copy keeps streaming. */
@@ -54,257 +58,279 @@ export interface ImportStreamingOptions {
   readonly signal?: AbortSignal;
 }
 
-const POLL_MS = 100;
+const POLL_MS = 50;
 const REPORT_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
-/** The import fails if the copy's attempts to start streaming keep failing for this long. */
-const STREAM_START_TIMEOUT_MS = 15_000;
-/**
- * Once the cutover has been requested, polling stops if the source does not respond for this long. `canCutOver` then
- * decides whether the cutover may proceed.
- */
+/** A requested cutover stops waiting for a source that has not responded for this long. */
 const UNRESPONSIVE_TIMEOUT_MS = 5_000;
+/** A requested cutover is refused if the source responds, but the copy does not advance for this long. */
+const STALL_TIMEOUT_MS = 20_000;
+/** The wait before the copy's server is started again after it has exited. */
+const RESTART_DELAY_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
 
-/**
- * Runs the copy in `directory` as a standby of the source. The copy accepts no connections. It is shut down once the
- * cutover has been requested and all WAL written before the request has arrived.
- *
- * `onStreaming` is called when streaming has started. From then on, the source retains WAL for the copy only through
- * `wal_keep_size`. No slot is used, because a slot would fill the source's disk if this process died.
- *
- * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
- * @throws `clone-failed`, `start-failed`, and the signal's reason.
- */
-export async function streamImportUntilCutover(
-  spec: ServerSpec,
-  source: Endpoint,
-  directory: string,
-  options: ImportStreamingOptions,
-  onStreaming: () => void,
-): Promise<number> {
-  const { account, paths, provider, settings } = spec;
-  // The name is random, because other imports may be copying the same server.
-  const applicationName = `understudy_copy_${randomBytes(4).toString('hex')}`;
-  const upstream: Upstream = {
-    host: source.host,
-    port: source.port,
-    applicationName,
-    slotName: null,
-    source: {
-      hosts: [{ host: source.host, port: source.port }],
-      user: source.user ?? null,
-      tls: source.tls && 'mode' in source.tls ? source.tls : null,
-    },
-  };
-  const configInputs = {
-    account,
-    dataDirectory: directory,
-    major: provider.version.major,
-    settings,
-    passfile: passfilePath(paths.passfileDirectory, applicationName),
-  };
-  await writeManagedSettingsFiles({ ...configInputs, replication: { ...ISOLATED_REPLICATION_SETTINGS, upstream } });
-  await writeFileAtomically(account, join(directory, 'standby.signal'), '');
-  await writePassfile(account, paths.passfileDirectory, applicationName, source.password);
-  options.onBegin();
-  let result: StreamingResult | null = null;
-  try {
-    do {
-      const logOffset = await readLogSize(paths.logFile);
-      const postmaster = await spawnPostmaster(
-        provider,
-        account,
-        { ...paths, dataDirectory: directory, configFile: null },
-        [],
-        [
-          ...NON_LISTENING_POSTMASTER_ARGS,
-          ...(await computeRecoverySettings(spec, directory)).flatMap(setting => ['-c', setting]),
-        ],
-      );
-      try {
-        const lastSourceLsn = result?.lastSourceLsn ?? 0n;
-        const stream: StreamContext = {
-          source,
-          applicationName,
-          postmaster,
-          lastSourceLsn,
-          readLogTail: () => readLogTail(paths.logFile, logOffset),
-          onStreaming,
-        };
-        result = await pollUntilCutover(stream, options);
-      } finally {
-        await shutDownPostmaster(postmaster);
-      }
-    } while (!(await canCutOver(result, directory, options)));
-  } finally {
-    await removePassfiles(paths.passfileDirectory);
-  }
-  await rm(join(directory, 'standby.signal'), { force: true });
-  await writeManagedSettingsFiles({ ...configInputs, replication: ISOLATED_REPLICATION_SETTINGS });
-  return result.kind === 'caught-up' ? result.clientSessions : 0;
-}
-
-/**
- * Postmaster arguments for a copy that accepts no connections. With hot standby off, limits such as max_connections
- * need not be as high as on the source. fsync is off, because the whole directory is synced before it becomes a
- * member's data directory.
- */
-export const NON_LISTENING_POSTMASTER_ARGS: readonly string[] = [
-  '-c',
+/** The settings that differ from those of a member's replica. */
+const STANDBY_SETTINGS = [
+  // Without hot standby, limits such as max_connections need not be as high as on the source.
   'hot_standby=off',
-  '-c',
   'listen_addresses=',
-  '-c',
-  'fsync=off',
+  'wal_retrieve_retry_interval=1s',
+  'wal_receiver_status_interval=1s',
+  'recovery_min_apply_delay=0',
+  // Subscriptions, pg_cron and the user's archiving must not start with the promotion.
+  'max_worker_processes=0',
+  'max_logical_replication_workers=0',
+  'archive_mode=off',
+  // The last error in the log is shown to the user.
+  'logging_collector=off',
+  'log_destination=stderr',
+  'lc_messages=C',
 ];
 
-/** How streaming ended. `lastSourceLsn` is the last WAL position that the source reported. */
-type StreamingResult = { readonly lastSourceLsn: Lsn } & (
-  | { readonly kind: 'caught-up'; readonly clientSessions: number }
-  | { readonly kind: 'unresponsive' }
-);
+/** A complete physical copy that follows its source as a standby. It accepts no connections. */
+export class ImportStandby {
+  readonly #spec: ServerSpec;
+  readonly #source: Endpoint;
+  readonly #slotName: string;
+  readonly #options: ImportStreamingOptions;
+  readonly #connections = new ConnectionCache();
+  /** Null while the copy's server does not run. */
+  #postmaster: Postmaster | null = null;
+  #startedAtMs = Number.NEGATIVE_INFINITY;
+  /** The log before this offset has no error that still applies. */
+  #logOffset = 0;
+  #lastSourceLsn: Lsn = 0n;
 
-/**
- * True if the cutover may proceed: the copy has caught up, the cutover is forced, or the source was shut down cleanly.
- * Otherwise calls `onCutoverRefused` and returns false.
- *
- * A source that shuts down cleanly first sends all its WAL, so nothing is missing if the copy's WAL ends with a
- * shutdown checkpoint.
- */
-async function canCutOver(
-  result: StreamingResult,
-  directory: string,
-  { getCommand, answerDryRun, onCutoverRefused }: ImportStreamingOptions,
-): Promise<boolean> {
-  if (result.kind === 'caught-up' || getCommand() === 'force-switch') return !answerDryRun?.();
-  const { checkpointLsn, redoLsn } = await readControlFile(directory);
-  const walEnd = await readWalEndFromFiles(directory);
-  if (
-    checkpointLsn === redoLsn &&
-    walEnd !== null &&
-    walEnd.lsn >= result.lastSourceLsn &&
-    isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn)
-  )
-    return !answerDryRun?.();
-  await onCutoverRefused(
-    'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good',
-  );
-  return false;
-}
+  /** `spec.paths.dataDirectory` holds the copy. The slot on the source is created again whenever it is missing. */
+  constructor(spec: ServerSpec, source: Endpoint, slotName: string, options: ImportStreamingOptions) {
+    this.#spec = spec;
+    this.#source = source;
+    this.#slotName = slotName;
+    this.#options = options;
+  }
 
-interface StreamContext {
-  readonly source: Endpoint;
-  /** The copy's application_name. */
-  readonly applicationName: string;
-  readonly postmaster: Postmaster;
   /**
-   * The source's last known WAL position, carried over if the copy was restarted after a refused cutover. Otherwise 0.
+   * Streams until the cutover has been requested and all WAL from before the request has arrived. A fault of the
+   * source, the link or the copy's server is reported as an obstacle, and the copy tries again. Call `stop` afterwards.
+   *
+   * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
+   * @throws `start-failed`, and the signal's reason.
    */
-  readonly lastSourceLsn: Lsn;
-  /** Returns the tail of the copy's log. */
-  readonly readLogTail: () => Promise<string>;
-  readonly onStreaming: () => void;
-}
+  async followUntilCutover(onStreaming: () => void): Promise<number> {
+    const { getCommand, answerDryRun, beforeCutover, onCutoverRefused, signal } = this.#options;
+    await this.#configure();
+    this.#options.onBegin();
+    for (let observedAtMs = Number.NEGATIVE_INFINITY; ; await sleep(POLL_MS)) {
+      signal?.throwIfAborted();
+      if (monotonicMs() - observedAtMs >= REPORT_INTERVAL_MS) {
+        if ((await this.#observe()).status?.copy) onStreaming();
+        observedAtMs = monotonicMs();
+      }
+      if (getCommand() === 'follow') continue;
+      let outcome = await this.#catchUp('flushedLsn');
+      if (outcome.kind !== 'refused' && answerDryRun?.()) continue;
+      if (outcome.kind === 'caught-up') {
+        await beforeCutover();
+        outcome = await this.#catchUp('insertedLsn');
+      }
+      if (outcome.kind !== 'refused') return outcome.kind === 'caught-up' ? outcome.sessions : 0;
+      await onCutoverRefused(outcome.reason);
+    }
+  }
 
-async function pollUntilCutover(
-  { source, applicationName, postmaster, readLogTail, onStreaming, ...previousRun }: StreamContext,
-  options: ImportStreamingOptions,
-): Promise<StreamingResult> {
-  const { onLag, signal, getCommand } = options;
-  const connections = new ConnectionCache();
-  let exited = false;
-  void postmaster.exited.then(() => (exited = true));
-  /** The source's position when the cutover was requested. The copy must reach it. */
-  let cutoverLsn: Lsn | null = null;
-  let isCutoverPrepared = false;
-  let { lastSourceLsn } = previousRun;
-  let unresponsiveSinceMs: number | null = null;
-  let streamingFailedSinceMs: number | null = null;
-  let reportedAtMs = Number.NEGATIVE_INFINITY;
-  const poll = async (): Promise<StreamingResult | null> => {
-    if (exited)
-      throw new PostgresError('start-failed', 'the copy could not follow its server', { detail: await readLogTail() });
-    const isCutoverRequested = getCommand() !== 'follow';
-    const now = monotonicMs();
-    if (!isCutoverRequested && now - reportedAtMs < REPORT_INTERVAL_MS) return null;
-    reportedAtMs = now;
-    const status = await connections
-      .use(source, 'cached', QUERY_TIMEOUT_MS, connection => readStreamStatus(connection, applicationName))
-      .catch(() => null);
-    if (status === null) {
-      unresponsiveSinceMs = isCutoverRequested ? (unresponsiveSinceMs ?? now) : null;
-      onLag(null);
-      return unresponsiveSinceMs !== null && monotonicMs() - unresponsiveSinceMs > UNRESPONSIVE_TIMEOUT_MS
-        ? { kind: 'unresponsive', lastSourceLsn }
-        : null;
+  /**
+   * Ends the standby mode, on a new timeline. A running server is promoted, because a new start would replay everything
+   * since the source's last checkpoint again. Otherwise the next start completes the recovery.
+   */
+  async promote(): Promise<void> {
+    const { account, paths } = this.#spec;
+    const pathOf = (name: string): string => join(paths.dataDirectory, name);
+    const isPromoted = async (): Promise<boolean> =>
+      (await readControlFile(paths.dataDirectory)).state === 'in-production';
+    // The signal is repeated, because a postmaster that is still starting discards the request.
+    while (!(await isPromoted()) && this.#postmaster !== null) {
+      this.#options.signal?.throwIfAborted();
+      const { pid } = this.#postmaster;
+      await writeFileAtomically(account, pathOf('promote'), '');
+      trySignal(pid, 'SIGUSR1');
+      await sleep(POLL_MS);
     }
-    unresponsiveSinceMs = null;
-    lastSourceLsn = status.sourceLsn;
-    if (status.flushedLsn === null) {
-      // The copy is not streaming. That alone is no failure, because the copy first replays the WAL from the base
-      // backup, which may take a long time. Check its log for errors.
-      const logText = await readLogTail();
-      if (logText.includes('has already been removed'))
-        throw new PostgresError('clone-failed', WAL_REMOVED_MESSAGE, { detail: logText });
-      streamingFailedSinceMs = logText.includes('FATAL') ? (streamingFailedSinceMs ?? now) : null;
-      if (streamingFailedSinceMs !== null && now - streamingFailedSinceMs > STREAM_START_TIMEOUT_MS)
-        throw new PostgresError('clone-failed', 'the copy does not get any WAL from the server', { detail: logText });
-      onLag(null);
-      return null;
+    if (!(await isPromoted())) await writeFileAtomically(account, pathOf('recovery.signal'), '');
+    for (const name of ['promote', 'standby.signal']) await rm(pathOf(name), { force: true });
+  }
+
+  /** Shuts the copy's server down, and removes the source's password. */
+  async stop(): Promise<void> {
+    this.#connections.closeIdle();
+    if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
+    await removePassfiles(this.#spec.paths.passfileDirectory);
+  }
+
+  async #configure(): Promise<void> {
+    const { account, paths, provider, settings } = this.#spec;
+    const { host, port, user = null, password, tls } = this.#source;
+    const name = this.#slotName;
+    const source = { hosts: [{ host, port }], user, tls: tls && 'mode' in tls ? tls : null };
+    const upstream: Upstream = { host, port, applicationName: name, slotName: name, source };
+    await writeManagedSettingsFiles({
+      account,
+      dataDirectory: paths.dataDirectory,
+      major: provider.version.major,
+      settings,
+      passfile: passfilePath(paths.passfileDirectory, name),
+      replication: { ...ISOLATED_REPLICATION_SETTINGS, upstream },
+    });
+    await writePassfile(account, paths.passfileDirectory, name, password);
+  }
+
+  async #start(): Promise<void> {
+    const { provider, account, paths } = this.#spec;
+    await killLeftoverServer(paths.dataDirectory);
+    await markWrongCopy(this.#spec);
+    const settings = [...STANDBY_SETTINGS, ...(await computeRecoverySettings(this.#spec, paths.dataDirectory))];
+    if (this.#logOffset === 0) this.#logOffset = await readLogSize(paths.logFile);
+    this.#startedAtMs = monotonicMs();
+    const args = settings.flatMap(setting => ['-c', setting]);
+    this.#postmaster = await spawnPostmaster(provider, account, paths, [], args);
+    void this.#postmaster.exited.then(() => (this.#postmaster = null));
+  }
+
+  /** Keeps the copy's server running, and reports lag and obstacle. `status` is null if the source does not answer. */
+  async #observe(): Promise<{ readonly status: StreamStatus | null; readonly obstacle: string | null }> {
+    const { logFile, dataDirectory } = this.#spec.paths;
+    let obstacle: string | null = null;
+    const status = await this.#query(connection => readStreamStatus(connection, this.#slotName)).catch(
+      (error: Error) => {
+        obstacle = `does not answer (${error.message}). The copy continues when it is back`;
+        return null;
+      },
+    );
+    if (status?.hasSlot === false) await this.#renewSlot();
+    if (this.#postmaster === null && monotonicMs() - this.#startedAtMs > RESTART_DELAY_MS) await this.#start();
+    if (status !== null) this.#lastSourceLsn = status.flushedLsn;
+    if (status?.copy) this.#logOffset = await readLogSize(logFile);
+    // A copy also does not stream while it replays the WAL that it has, which may take long.
+    else obstacle ??= describeStreamError(await readLogTail(logFile, this.#logOffset));
+    const damage = await readWrongCopyMark(dataDirectory);
+    if (damage !== null) obstacle = `must be copied again. The copy has crashed, and ${damage}`;
+    this.#options.onObstacle(obstacle);
+    this.#options.onLag(status?.copy ? Math.max(0, Number(status.flushedLsn - status.copy.replayedLsn)) : null);
+    return { status, obstacle };
+  }
+
+  async #renewSlot(): Promise<void> {
+    // After a failure, the copy's log names the missing slot.
+    if (await succeeds(this.#query(connection => ensureSlot(connection, this.#slotName))))
+      this.#options.onNote?.(
+        `Warning: the slot ${this.#slotName} was lost on the old server, and was created again. Patroni drops idle slots that its ignore_slots does not cover, and max_slot_wal_keep_size limits them`,
+      );
+  }
+
+  /** Waits until the copy has the source's WAL up to its present position of the given kind. */
+  async #catchUp(position: 'flushedLsn' | 'insertedLsn'): Promise<CatchUpOutcome> {
+    let target: StreamStatus | null = null;
+    let progress = 0n;
+    let [answeredAtMs, advancedAtMs] = [monotonicMs(), monotonicMs()];
+    for (; ; await sleep(POLL_MS)) {
+      this.#options.signal?.throwIfAborted();
+      const { status, obstacle } = await this.#observe();
+      if (status === null) {
+        if (monotonicMs() - answeredAtMs > UNRESPONSIVE_TIMEOUT_MS) return await this.#decideWithoutSource();
+        continue;
+      }
+      answeredAtMs = monotonicMs();
+      // The last client may have written just before it disconnected.
+      if (target === null || (target.sessions > 0 && status.sessions === 0)) {
+        target = status;
+        // The WAL writer leaves an incomplete page unflushed until a commit follows (XLogBackgroundFlush in xlog.c).
+        if (target[position] > status.flushedLsn)
+          await succeeds(this.#query(connection => connection.query('SELECT pg_catalog.pg_current_xact_id()')));
+      }
+      if (status.copy !== null && obstacle === null) {
+        const { receivedLsn, replayedLsn } = status.copy;
+        // Replay can fail, so it must be complete too. A flushed position may lie in the middle of a record.
+        const reachedLsn = target[position] === target.insertedLsn ? replayedLsn : receivedLsn;
+        if (reachedLsn >= target[position])
+          return { kind: 'caught-up', sessions: Math.max(target.sessions, status.sessions) };
+        if (reachedLsn > progress) [progress, advancedAtMs] = [reachedLsn, answeredAtMs];
+      }
+      if (answeredAtMs - advancedAtMs > STALL_TIMEOUT_MS)
+        return { kind: 'refused', reason: obstacle ?? 'is ahead of the copy, which still replays earlier WAL: wait' };
     }
-    streamingFailedSinceMs = null;
-    onStreaming();
-    if (isCutoverRequested && !isCutoverPrepared) {
-      if (options.answerDryRun?.()) return null;
-      await options.beforeCutover();
-      isCutoverPrepared = true;
-      return null;
-    }
-    if (isCutoverRequested) cutoverLsn ??= status.sourceLsn;
-    // If the source has no client sessions left, the last client may have written just before it disconnected. In that
-    // case wait for the source's current position, not only for the position at the time of the request.
-    const targetLsn = status.clientSessions === 0 ? status.sourceLsn : cutoverLsn;
-    if (isCutoverRequested && targetLsn !== null && status.flushedLsn >= targetLsn)
-      return { kind: 'caught-up', clientSessions: status.clientSessions, lastSourceLsn };
-    onLag(Number(status.sourceLsn > status.flushedLsn ? status.sourceLsn - status.flushedLsn : 0n));
-    return null;
-  };
-  try {
-    return (await pollUntil(poll, {
-      intervalMs: POLL_MS,
-      timeoutMs: Number.POSITIVE_INFINITY,
-      ...(signal && { signal }),
-    }))!;
-  } finally {
-    connections.closeIdle();
+  }
+
+  /**
+   * A source that shuts down cleanly first sends all its WAL, so nothing is missing if the copy's WAL ends with a
+   * shutdown checkpoint. The copy's control file names its last checkpoint only after a shutdown.
+   */
+  async #decideWithoutSource(): Promise<CatchUpOutcome> {
+    const { dataDirectory } = this.#spec.paths;
+    if (this.#options.getCommand() === 'force-switch') return { kind: 'source-gone' };
+    if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
+    const { checkpointLsn, redoLsn } = await readControlFile(dataDirectory);
+    const walEnd = await readWalEndFromFiles(dataDirectory);
+    const isComplete =
+      checkpointLsn === redoLsn &&
+      walEnd !== null &&
+      walEnd.lsn >= this.#lastSourceLsn &&
+      isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn) &&
+      (await readWrongCopyMark(dataDirectory)) === null;
+    const reason =
+      'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good';
+    return isComplete ? { kind: 'source-gone' } : { kind: 'refused', reason };
+  }
+
+  #query<T>(use: (connection: Connection) => Promise<T>): Promise<T> {
+    return this.#connections.use(this.#source, 'cached', QUERY_TIMEOUT_MS, use);
   }
 }
 
-const WAL_REMOVED_MESSAGE =
-  'the connection was interrupted for so long that the server has removed WAL that the copy needs: set wal_keep_size there (a reload is enough) and copy it again';
+type CatchUpOutcome =
+  | { readonly kind: 'caught-up'; readonly sessions: number }
+  /** The source does not answer, but it was shut down cleanly, or the user accepts the loss. */
+  | { readonly kind: 'source-gone' }
+  | { readonly kind: 'refused'; readonly reason: string };
 
-interface StreamStatus {
-  /** The end of the last WAL record that the source has written, or has received if the source is a standby. */
-  readonly sourceLsn: Lsn;
-  /** The position that the copy has flushed, or null if it is not streaming. */
-  readonly flushedLsn: Lsn | null;
-  /** The number of client sessions on the source. */
-  readonly clientSessions: number;
+/** Returns the obstacle that the log of a copy that does not stream shows, or null. */
+function describeStreamError(log: string): string | null {
+  const errors = log.match(/(?<=(FATAL|PANIC): +)(?!terminating walreceiver process)\S.*/g);
+  const error = errors?.at(-1);
+  if (error === undefined) return null;
+  return error.includes('has already been removed')
+    ? `has removed WAL that the copy needs (${error}). Put that segment and the later ones from its archive into the copy's pg_wal, or give the copy up`
+    : `cannot be followed: the copy's PostgreSQL reports "${error}". The copy keeps trying`;
 }
 
-async function readStreamStatus(connection: Connection, applicationName: string): Promise<StreamStatus> {
+interface StreamStatus {
+  /** The end of the last WAL record that the source has written, and has flushed. A standby has only one position. */
+  readonly insertedLsn: Lsn;
+  readonly flushedLsn: Lsn;
+  /** Null if the copy is not streaming. */
+  readonly copy: { readonly receivedLsn: Lsn; readonly replayedLsn: Lsn } | null;
+  readonly hasSlot: boolean;
+  /** The number of client sessions on the source. */
+  readonly sessions: number;
+}
+
+async function readStreamStatus(connection: Connection, slotName: string): Promise<StreamStatus> {
   // A standby reports no received position until it has streamed, and after a restart one below the replayed position.
-  const [rows] = await connection.query(
-    `SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_insert_lsn() END AS lsn,
-        (SELECT pg_catalog.max(flush_lsn) FROM pg_catalog.pg_stat_replication WHERE application_name = '${applicationName}') AS held,
-        (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()) AS sessions`,
+  const positionSql = (kind: string): string => `CASE WHEN pg_catalog.pg_is_in_recovery()
+    THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_${kind}_lsn() END`;
+  const [[row] = []] = await connection.query(
+    `SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
+        WHERE backend_type = 'client backend' AND application_name NOT IN ('understudy_copy', 'Patroni')) AS sessions,
+      ${positionSql('flush')} AS flushed, ${positionSql('insert')} AS inserted, r.replay_lsn, r.flush_lsn,
+      s.slot_name IS NOT NULL AND s.wal_status IS DISTINCT FROM 'lost' AS has_slot
+    FROM (SELECT) one LEFT JOIN pg_catalog.pg_replication_slots s ON s.slot_name = '${slotName}'
+      LEFT JOIN pg_catalog.pg_stat_replication r ON r.pid = s.active_pid`,
   );
-  const row = rows?.[0];
+  const { sessions, flushed, inserted, flush_lsn: received, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
   return {
-    sourceLsn: endOfLastRecord(parseLsn(row?.['lsn'] ?? '')),
-    flushedLsn: row?.['held'] ? parseLsn(row['held']) : null,
-    clientSessions: Number(row?.['sessions']),
+    insertedLsn: endOfLastRecord(parseLsn(inserted ?? '')),
+    flushedLsn: endOfLastRecord(parseLsn(flushed ?? '')),
+    copy: received && replayed ? { receivedLsn: parseLsn(received), replayedLsn: parseLsn(replayed) } : null,
+    hasSlot: hasSlot === 't',
+    sessions: Number(sessions),
   };
 }
 

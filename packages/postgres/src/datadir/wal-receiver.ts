@@ -3,7 +3,15 @@
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentName, walSegmentStart } from '@understudy/core/wal';
-import { chownToAccount, errnoOf, freeBuffer, makePrivateDirectory, type OsAccount } from '@understudy/os';
+import {
+  chownToAccount,
+  errnoOf,
+  freeBuffer,
+  makePrivateDirectory,
+  monotonicMs,
+  type OsAccount,
+  sleep,
+} from '@understudy/os';
 import { writeFile } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { streamWal, type WalSink } from '../client/wal-stream.ts';
@@ -13,11 +21,14 @@ import type { WalRetention } from './wal-retention.ts';
 
 /** The stream is interrupted while this much WAL waits in memory for the disk. */
 const MAX_PENDING_BYTES = 64 * 1024 ** 2;
+const RECONNECT_MS = 1000;
 const UNDEFINED_FILE = '58P01';
 
 interface WalReceiverOptions {
   readonly source: Endpoint;
   readonly retention: WalRetention;
+  /** How long the receiver tries to connect again after it has lost the source. */
+  readonly maxInterruptionMs: number;
   readonly account: OsAccount | null;
   readonly walDirectory: string;
   readonly segmentBytes: number;
@@ -33,6 +44,8 @@ export class BackupWalReceiver implements WalSink {
   /** The segment that contains `#receivedLsn`, or null until its first byte. */
   #segment: Buffer | null = null;
   #pendingBytes = 0;
+  /** When the stream failed, unless WAL has arrived since. */
+  #failedAtMs: number | null = null;
   #writes: Promise<void> = Promise.resolve();
 
   constructor(options: WalReceiverOptions) {
@@ -76,6 +89,7 @@ export class BackupWalReceiver implements WalSink {
     if (this.#stop.signal.aborted) return;
     if (startLsn !== this.#receivedLsn)
       throw new RangeError(`WAL of ${startLsn} came where ${this.#receivedLsn} was due`);
+    this.#failedAtMs = null;
     for (let offset = 0; offset < data.length; ) {
       this.#segment ??= Buffer.alloc(segmentBytes);
       const filledBytes = Number(this.#receivedLsn % BigInt(segmentBytes));
@@ -102,10 +116,19 @@ export class BackupWalReceiver implements WalSink {
     for (;;) {
       const outcome = await withConnection(source, options, connection =>
         streamWal(connection, { timeline, lsn: this.#receivedLsn }, this, () => undefined),
-      );
-      if (outcome.kind === 'timeline-ended') return outcome;
+      ).catch((error: unknown) => this.#waitToReconnect(error, signal));
+      if (outcome?.kind === 'timeline-ended') return outcome;
       await this.#writes;
     }
+  }
+
+  /** Throws `error` if another attempt cannot help, or if the time for attempts is over. */
+  async #waitToReconnect(error: unknown, signal: AbortSignal): Promise<null> {
+    this.#failedAtMs ??= monotonicMs();
+    const isFinal = signal.aborted || error instanceof RangeError || errnoOf((error as Error).cause) === UNDEFINED_FILE;
+    if (isFinal || monotonicMs() - this.#failedAtMs >= this.#options.maxInterruptionMs) throw error;
+    await sleep(RECONNECT_MS, signal);
+    return null;
   }
 
   /**

@@ -14,7 +14,7 @@ export interface WalRetention {
    * `max_slot_wal_keep_size`, although the copy needs none of that WAL. Throws connection errors.
    */
   renewIfLost(): Promise<void>;
-  /** Lets the server remove the WAL before `lsn`. Calls must not overlap. Throws connection errors. */
+  /** Lets the server remove the WAL before `lsn`. Calls must not overlap. Reconnects if necessary, and never rejects. */
   advance(lsn: Lsn): Promise<void>;
   close(): void;
 }
@@ -29,13 +29,15 @@ export async function retainWal(
   signal?: AbortSignal,
 ): Promise<WalRetention> {
   let slots = await createSlots(source, lastingSlot, signal);
+  const renewIfLost = async (): Promise<void> => {
+    if (await slots.isIntact()) return;
+    slots.close();
+    slots = await createSlots(source, lastingSlot, signal);
+  };
   return {
-    async renewIfLost() {
-      if (await slots.isIntact()) return;
-      slots.close();
-      slots = await createSlots(source, lastingSlot, signal);
-    },
-    advance: lsn => slots.advance(lsn),
+    renewIfLost,
+    // If the source stays lost, or removes needed WAL meanwhile, the copy's own connections report that.
+    advance: async lsn => void (await succeeds(slots.advance(lsn).catch(renewIfLost))),
     close: () => slots.close(),
   };
 }

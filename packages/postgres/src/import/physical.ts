@@ -3,30 +3,47 @@
 
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
-import { makePrivateDirectory, writeFileAtomically } from '@understudy/os';
-import { rm } from '@understudy/os/fs';
+import {
+  chownToAccount,
+  exists,
+  makePrivateDirectory,
+  sleep,
+  syncDirectory,
+  syncTree,
+  writeFileAtomically,
+} from '@understudy/os';
+import { mkdtemp, rename, rm } from '@understudy/os/fs';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';
-import { computeRecoverySettings } from '../config/recovery-settings.ts';
+import { computeRecoverySettings, computeStartupArgs } from '../config/recovery-settings.ts';
 import { installSettingsFiles, writeInheritedSettingsFile } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { assertCanCopy, type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
-import { createDataDirectoryAtomically, writeIsolatedServerSettings } from '../datadir/create.ts';
-import { type ImportStreamingOptions, streamImportUntilCutover } from '../datadir/import-streaming.ts';
+import { installStagingDirectory, writeIsolatedServerSettings } from '../datadir/create.ts';
+import { ImportStandby, type ImportStreamingOptions, shutDownPostmaster } from '../datadir/import-streaming.ts';
 import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
-import { retainWal } from '../datadir/wal-retention.ts';
-import { stagingDirectoryPath } from '../formats/layout.ts';
+import { retainWal, type WalRetention } from '../datadir/wal-retention.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { ensureManagedRoles } from '../inspection/roles.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
+import { readLogTail } from '../instance/log-file.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
-import { attachToPostmaster, findPostmaster, waitForExit } from '../instance/postmaster.ts';
+import { attachToPostmaster, findPostmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';
 import { withLocalServer } from './local-server.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
 import type { ImportResult } from './result.ts';
-import { copyUnloggedData } from './unlogged-data.ts';
+import { importSlotName } from './source-slots.ts';
+import { copyUnloggedData, type UncopiedRelation } from './unlogged-data.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
 const SETUP_TIMEOUT_MS = 120_000;
+const POLL_MS = 100;
+/** The base backup waits this long for a lost link. Linux on the source gives up after about 15 minutes. */
+const MAX_INTERRUPTION_MS = 600_000;
+/** This file exists in a copy that is complete, synced and still a standby. */
+const RESUMABLE_MARKER = 'understudy-following';
 
 /** The properties of an external server that matter for importing it. */
 export interface ExternalServerInfo {
@@ -43,6 +60,8 @@ export interface ExternalServerInfo {
    * services, `postgres` is one, and applications log in with it.
    */
   readonly superuserRole: string;
+  /** The roles that are no superusers. */
+  readonly ordinaryRoles: readonly string[];
 }
 
 /**
@@ -78,6 +97,7 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
     );
   return {
     superuserRole,
+    ordinaryRoles,
     major: Math.floor(Number(row?.['version']) / 10_000),
     bytes: Number(row?.['bytes']),
     hasWildcardSynchronousStandby: row?.['standbys']?.includes('*') ?? false,
@@ -93,16 +113,25 @@ export interface PhysicalImportOptions {
   readonly followOptions: ImportStreamingOptions | null;
   /** The source's settings that the copy keeps. */
   readonly inheritedSettings: PostgresSettings;
-  /** Called with the superuser's endpoint of the finished copy. An error discards the copy. */
-  readonly checkCopy: (target: Endpoint) => Promise<void>;
+  /** Called with a superuser's endpoint of the copy, right after the base backup. An error discards the copy. */
+  readonly checkCopy: ((target: Endpoint) => Promise<void>) | null;
   readonly signal: AbortSignal;
+}
+
+/** Returns the system identifier of the complete copy that an interrupted import has left for a member, or null. */
+export async function readResumableSystemId(paths: MemberPaths): Promise<string | null> {
+  const staging = stagingDirectoryPath(paths);
+  return (await exists(join(staging, RESUMABLE_MARKER))) ? (await readControlFile(staging)).systemId : null;
 }
 
 /**
  * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as
  * of the end of the backup or, if `followOptions` is set, as of the cutover. Unlogged tables are copied afterwards. The
  * source's configuration files are discarded, because they were written for another machine. The superuser is
- * created if necessary, and gets this cluster's password. Nothing is left behind on error.
+ * created if necessary, and gets this cluster's password.
+ *
+ * A copy that has begun to follow stays after an error, and any other is removed. The next call continues with a copy
+ * that was not promoted. The caller drops the slot of a following copy (`dropImportSlots`).
  *
  * @throws The errors of cloneServer, and `initdb-failed`.
  */
@@ -111,64 +140,145 @@ export async function runPhysicalImport(
   source: Endpoint,
   options: PhysicalImportOptions,
 ): Promise<ImportResult> {
-  const { account, credentials, paths, provider, settings } = spec;
-  const { followOptions, inheritedSettings, checkCopy, signal } = options;
-  await stopLeftoverPostmaster(stagingDirectoryPath(paths));
-  await assertCanCopy(spec, source, { systemId: null, signal });
-  const retention = await retainWal(source, null, signal);
-  const populate = async (staging: string): Promise<ImportResult> => {
-    await makePrivateDirectory(account, staging);
-    await receiveBaseBackup(spec, source, { ...options, retention }, staging);
-    if (followOptions === null) retention.close();
-    // standby.signal is present if the source is a replica.
-    await rm(join(staging, 'standby.signal'), { force: true });
-    for (const name of ['postgresql.conf', 'postgresql.auto.conf', 'pg_ident.conf'])
-      await writeFileAtomically(account, join(staging, name), '');
-    await writeInheritedSettingsFile(account, staging, inheritedSettings);
-    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
-    const remainingSessions =
-      followOptions === null
-        ? null
-        : await streamImportUntilCutover(spec, source, staging, followOptions, retention.close);
-    await writeIsolatedServerSettings(spec, staging);
-    // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
-    await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
-    const recoverySettings = await computeRecoverySettings(spec, staging);
-    await runSingleUser({
-      account,
-      provider,
-      directory: staging,
-      statements: [
-        ...restoreAsNewClusterStatements(credentials),
-        createOrAlterSuperuserSql(credentials.superuserRole, createScramVerifier(credentials.superuser)),
-      ],
-      // fsync can be off, because the whole directory is synced afterwards.
-      settings: ['restore_command=false', 'hot_standby=off', 'fsync=off', ...recoverySettings],
-      signal,
-    });
-    const uncopiedRelations = await withLocalServer(
-      { ...spec, paths: { ...paths, dataDirectory: staging } },
-      recoverySettings,
-      signal,
-      async (target, workSignal) => {
-        await checkCopy(target);
-        const uncopied = await copyUnloggedData(source, target, workSignal);
-        // Replicas may be cloned before the primary's agent has run, and their agents need the roles.
-        await withConnection(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, connection =>
-          ensureManagedRoles(connection, credentials),
-        );
-        return uncopied;
-      },
-    );
-    return { remainingSessions, uncopiedRelations, detachedSubscriptions: [] };
-  };
+  const { account, paths } = spec;
+  const { followOptions, signal } = options;
+  const staging = stagingDirectoryPath(paths);
+  const copy = { ...spec, paths: { ...paths, dataDirectory: staging } };
+  const marker = join(staging, RESUMABLE_MARKER);
+  const slotName = importSlotName(paths.dataDirectory);
+  const systemId = await readResumableSystemId(paths);
+  await assertCanCopy(spec, source, { systemId, signal });
+  await stopLeftoverPostmaster(staging);
+  const retention = systemId === null ? await retainWal(source, followOptions && slotName, signal) : null;
+  // The source may be lost by now, so a copy that has followed stays even if its cutover fails.
+  let hasFollowed = systemId !== null;
   try {
-    return await createDataDirectoryAtomically(spec, populate, signal);
+    if (retention !== null) await copyFiles(copy, source, retention, options);
+    let remainingSessions: number | null = null;
+    if (followOptions === null) {
+      retention?.close();
+      // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
+      await rename(join(staging, 'standby.signal'), join(staging, 'recovery.signal'));
+    } else {
+      await syncTree(staging);
+      await writeFileAtomically(account, marker, '');
+      hasFollowed = true;
+      const standby = new ImportStandby(copy, source, slotName, followOptions);
+      try {
+        remainingSessions = await standby.followUntilCutover(() => retention?.close());
+        await rm(marker);
+        await syncDirectory(staging);
+        await standby.promote();
+      } finally {
+        await standby.stop();
+      }
+    }
+    const uncopiedRelations = await prepareAsMember(copy, source, signal);
+    await installStagingDirectory(spec, signal);
+    return { remainingSessions, uncopiedRelations, detachedSubscriptions: [] };
   } catch (error) {
+    if (!hasFollowed) await rm(staging, { recursive: true, force: true });
     throw toCloneError(error, signal);
   } finally {
-    retention.close();
+    retention?.close();
   }
+}
+
+/** Fills the data directory with a base backup and this cluster's configuration files, as a standby. */
+async function copyFiles(
+  copy: ServerSpec,
+  source: Endpoint,
+  retention: WalRetention,
+  options: PhysicalImportOptions,
+): Promise<void> {
+  const { account, settings, paths } = copy;
+  const directory = paths.dataDirectory;
+  await rm(directory, { recursive: true, force: true });
+  await makePrivateDirectory(account, directory);
+  await receiveBaseBackup(copy, source, { ...options, retention, maxInterruptionMs: MAX_INTERRUPTION_MS }, directory);
+  for (const name of ['postgresql.conf', 'postgresql.auto.conf', 'pg_ident.conf', 'standby.signal'])
+    await writeFileAtomically(account, join(directory, name), '');
+  await writeInheritedSettingsFile(account, directory, options.inheritedSettings);
+  await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
+  if (options.checkCopy !== null) await withHotStandby(copy, source, options.signal, options.checkCopy);
+}
+
+/**
+ * Lets `use` read the copy as one of the source's superusers. Their passwords are unknown, so the server trusts a Unix
+ * socket in a directory that only its own account can enter.
+ */
+async function withHotStandby(
+  copy: ServerSpec,
+  source: Endpoint,
+  signal: AbortSignal,
+  use: (target: Endpoint) => Promise<void>,
+): Promise<void> {
+  const { provider, account, paths, settings } = copy;
+  const [user] = await queryColumn(source, 'SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY oid');
+  if (user === undefined) return;
+  // The member's directory may have too long a path for a socket.
+  const host = await mkdtemp('/tmp/understudy-');
+  try {
+    await writeFileAtomically(account, join(host, 'hba'), 'local all all trust\n');
+    await chownToAccount(account, host);
+    await writeIsolatedServerSettings(copy, paths.dataDirectory);
+    const args = ['listen_addresses=', `hba_file=${host}/hba`, 'fsync=off'].flatMap(setting => ['-c', setting]);
+    args.push(...(await computeStartupArgs(copy, 'replica')));
+    const postmaster = await spawnPostmaster(provider, account, paths, [host], args);
+    let hasExited = false;
+    void postmaster.exited.then(() => (hasExited = true));
+    try {
+      const target = { host, port: settings.port, user, password: '' };
+      // The server first replays the WAL of the whole backup, so a timeout would limit the size of a copy.
+      const isStarting = (error: PostgresError): boolean =>
+        !hasExited && !/^(query|authentication)-failed$/.test(error.code);
+      while (await runStatements(target, []).then(() => false, isStarting)) {
+        signal.throwIfAborted();
+        await sleep(POLL_MS);
+      }
+      if (hasExited)
+        throw new PostgresError('start-failed', 'the copy does not start', {
+          detail: await readLogTail(paths.logFile, 0),
+        });
+      await use(target);
+    } finally {
+      await shutDownPostmaster(postmaster);
+    }
+  } finally {
+    await rm(host, { recursive: true, force: true });
+  }
+}
+
+/** Completes the recovery, creates this cluster's roles, and copies unlogged data. Returns the data that is missing. */
+async function prepareAsMember(
+  copy: ServerSpec,
+  source: Endpoint,
+  signal: AbortSignal,
+): Promise<readonly UncopiedRelation[]> {
+  const { account, credentials, provider } = copy;
+  const directory = copy.paths.dataDirectory;
+  await writeIsolatedServerSettings(copy, directory);
+  const recoverySettings = await computeRecoverySettings(copy, directory);
+  await runSingleUser({
+    account,
+    provider,
+    directory,
+    statements: [
+      ...restoreAsNewClusterStatements(credentials),
+      createOrAlterSuperuserSql(credentials.superuserRole, createScramVerifier(credentials.superuser)),
+    ],
+    // fsync can be off, because the whole directory is synced afterwards.
+    settings: ['restore_command=false', 'hot_standby=off', 'fsync=off', ...recoverySettings],
+    signal,
+  });
+  return await withLocalServer(copy, recoverySettings, signal, async (target, workSignal) => {
+    const uncopied = await copyUnloggedData(source, target, workSignal);
+    // Replicas may be cloned before the primary's agent has run, and their agents need the roles.
+    await withConnection(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, connection =>
+      ensureManagedRoles(connection, credentials),
+    );
+    return uncopied;
+  });
 }
 
 function createOrAlterSuperuserSql(role: string, verifier: string): string {
@@ -181,7 +291,6 @@ function createOrAlterSuperuserSql(role: string, verifier: string): string {
 /** Stops a postmaster that an earlier, killed import left streaming from the source. */
 async function stopLeftoverPostmaster(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
-  if (postmaster === null) return;
-  process.kill(postmaster.pid, 'SIGQUIT');
-  await waitForExit(attachToPostmaster(postmaster));
+  if (postmaster !== null) await shutDownPostmaster(attachToPostmaster(postmaster));
+  await killLeftoverServer(directory);
 }

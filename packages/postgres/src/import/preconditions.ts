@@ -64,9 +64,9 @@ const UNTRUSTED_CALLS_CHECK: DatabaseCheck = {
 };
 
 /** Returns the obstacles to a physical copy, each with its advice. Throws the errors of withConnection. */
-export function findPhysicalCopyObstacles(source: Endpoint): Promise<readonly CheckResult[]> {
-  // One WAL sender each holds the slot, sends the files and sends the WAL.
-  return checkFreeSlotsAndSenders(source, { slots: 1, senders: 3 });
+export function findPhysicalCopyObstacles(source: Endpoint, followsSource: boolean): Promise<readonly CheckResult[]> {
+  // One WAL sender each holds a slot, sends the files and sends the WAL.
+  return checkFreeSlotsAndSenders(source, followsSource ? { slots: 2, senders: 4 } : { slots: 1, senders: 3 });
 }
 
 /** Returns the obstacles to a logical copy, each with its advice. Throws the errors of withConnection. */

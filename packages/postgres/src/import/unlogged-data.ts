@@ -6,6 +6,8 @@ import { copyRelations, listRelations, type Relation, withSnapshot } from './cop
 import { queryColumn } from './logical/catalog.ts';
 import { allowOwnersToLoad } from './owner-rights.ts';
 
+const DATABASES_SQL = 'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2';
+
 /** An unlogged table or sequence that is empty in the copy, although it may not be on the source. */
 export interface UncopiedRelation {
   /** The name for messages, which includes the database. */
@@ -24,10 +26,7 @@ export async function copyUnloggedData(
   signal: AbortSignal,
 ): Promise<readonly UncopiedRelation[]> {
   const uncopied: UncopiedRelation[] = [];
-  for (const database of await queryColumn(
-    target,
-    'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2',
-  )) {
+  for (const database of await queryColumn(target, DATABASES_SQL)) {
     const to = { ...target, database };
     const relations = await listRelations(to, 'physical');
     if (relations.length === 0) continue;
@@ -47,4 +46,15 @@ export async function copyUnloggedData(
     await restore();
   }
   return uncopied;
+}
+
+/** Names the unlogged relations that the role cannot read in full, in the databases that admit it. */
+export async function listUnreadableUnloggedData(source: Endpoint): Promise<readonly string[]> {
+  const sql = `SELECT format('%s (database %s)', oid::regclass, current_database()) FROM pg_class
+    WHERE relpersistence = 'u' AND relkind IN ('r', 'S') AND (pg_is_in_recovery() OR row_security_active(oid)
+      OR NOT (has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')))`;
+  const names: string[] = [];
+  for (const database of await queryColumn(source, DATABASES_SQL).catch(() => []))
+    names.push(...(await queryColumn({ ...source, database }, sql).catch(() => [])));
+  return names;
 }

@@ -8,7 +8,7 @@ import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from '@un
 import type { ImportCutoverCommand } from '@understudy/postgres/datadir';
 import type { ClusterPaths } from './paths.ts';
 
-export type ImportCutoverPaths = Pick<ClusterPaths, 'importCutoverFile'>;
+type ImportCutoverPaths = Pick<ClusterPaths, 'importCutoverFile'>;
 
 const forcedCutoverPath = ({ importCutoverFile }: ImportCutoverPaths): string => `${importCutoverFile}.as-it-is`;
 const dryRunPath = ({ importCutoverFile }: ImportCutoverPaths, isForced: boolean): string =>
@@ -42,7 +42,7 @@ export function isImportCutoverDryRun(paths: ImportCutoverPaths): boolean {
 export function writeImportCutoverFile(paths: ImportCutoverPaths, server: string, refusalReason: string): void {
   // Reusing a dry run's file ends that request in the same step, so it is never taken for a real request.
   const draft = findDryRunFile(paths) ?? `${paths.importCutoverFile}.new`;
-  writeFileSync(draft, `${server}\n${refusalReason}\n`, { mode: 0o600 });
+  writeFileSync(draft, `${server}\n${refusalReason.replaceAll('\n', ' ')}\n`, { mode: 0o600 });
   renameSync(draft, paths.importCutoverFile);
 }
 

@@ -38,6 +38,10 @@ export interface ClusterPaths {
    * Exists while an import replicates from its source server and waits for the cutover (see import-cutover-file.ts).
    */
   readonly importCutoverFile: string;
+  /** The progress of an import, for `status` (see import-status.ts). */
+  readonly importStatus: string;
+  /** Exists while an import may have slots on its source server. Has the login for dropping them, and mode 0600. */
+  readonly importSource: string;
   /** Lists the roles, rights and objects in which a logical import differs from its source server. */
   readonly importDifferences: string;
   /** The lock held by a running `restore` command. */
@@ -76,6 +80,8 @@ export function clusterPaths(root: string): ClusterPaths {
     lock: join(root, 'run', 'supervisor.lock'),
     copyMarker: join(root, 'run', 'copying'),
     importCutoverFile: join(root, 'run', 'following'),
+    importStatus: join(root, 'run', 'import-status.json'),
+    importSource: join(root, 'run', 'import-source.json'),
     importDifferences: join(root, 'import-differences.txt'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),

@@ -79,3 +79,12 @@ async function canListen(host: string, port: number, flag: string): Promise<bool
     throw new UnderstudyError('bad-option', { option: flag, why: reason, command: 'up' }, { cause: error });
   }
 }
+
+/** Returns a phrase that names the first of the addresses that is in use, or null if all are free. */
+export async function describeTakenPort(
+  addresses: readonly { readonly host: string; readonly port: number }[],
+): Promise<string | null> {
+  for (const { host, port } of addresses)
+    if (!(await isPortFree(host, port))) return `another program uses ${formatHostPort(host, port)}`;
+  return null;
+}

@@ -10,12 +10,19 @@ import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '../store/etcd/roles.ts';
 export const SECRET_FILE_READERS = {
   'secrets.json': 'member',
   'etcd-root.password': 'member',
+  'source.password': 'member',
+  'source-ca.crt': 'member',
+  'source.crt': 'member',
+  'source.key': 'member',
   'proxy-secrets.json': 'proxy',
   'etcd-proxy.password': 'proxy',
   'etcd-peer-ca.crt': 'etcd',
   'etcd-peer.crt': 'etcd',
   'etcd-peer.key': 'etcd',
 } as const;
+
+/** The contents of secret files, by name. */
+export type SecretFiles = Partial<Record<keyof typeof SECRET_FILE_READERS, string>>;
 
 /** The address of each etcd node, member and proxy. One machine may run several of them. */
 export interface ClusterLayout {
@@ -26,11 +33,11 @@ export interface ClusterLayout {
   /** The directory for data on each machine. */
   readonly dataDirectory: string;
   readonly provider: Settings['provider'];
-  /**
-   * The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts
-   * empty.
-   */
-  readonly restore?: { readonly from: string; readonly at: string; readonly backup?: string };
+  readonly postgresMajor?: number | undefined;
+  /** The archive or the running server from which the new cluster gets its data. Absent if the cluster starts empty. */
+  readonly restore?:
+    | { readonly from: string; readonly at: string; readonly backup?: string }
+    | { readonly from: string; readonly passwordFile: string; readonly follow: boolean };
 }
 
 /**
@@ -109,6 +116,7 @@ function generateMemberConfig(layout: ClusterLayout, address: string, name: stri
     httpPort: 8008,
     httpTls: 'machine',
     provider: layout.provider,
+    ...(layout.postgresMajor && { postgresMajor: layout.postgresMajor }),
     initialMembers: layout.members.length,
     ...(layout.proxies.length > 0 && { expectsProxy: true }),
     ...(layout.restore && { restore: { ...layout.restore, by: 'n1' } }),

@@ -13,7 +13,13 @@ import {
 } from '../certificates/authority.ts';
 import { createSecrets, extractProxySecrets, generatePassword, rotateSecrets } from '../cluster-dir/secrets.ts';
 import { deriveEtcdProxyPassword } from '../store/etcd/roles.ts';
-import { type ClusterLayout, generateConfigFiles, listMachineAddresses, SECRET_FILE_READERS } from './config-files.ts';
+import {
+  type ClusterLayout,
+  generateConfigFiles,
+  listMachineAddresses,
+  SECRET_FILE_READERS,
+  type SecretFiles,
+} from './config-files.ts';
 
 export interface GeneratedMachineDirectories {
   readonly addresses: readonly string[];
@@ -39,6 +45,7 @@ export async function generateMachineDirectories(
   layout: ClusterLayout,
   mode: 'new' | 'renew' | 'rotate' | 'rotate-all',
   superuserRole?: string,
+  firstMemberFiles: SecretFiles = {},
 ): Promise<GeneratedMachineDirectories> {
   const caPaths = { cert: join(directory, 'ca', 'ca.crt'), key: join(directory, 'ca', 'ca.key') };
   const secretsPath = join(directory, 'ca', 'secrets.json');
@@ -69,7 +76,8 @@ export async function generateMachineDirectories(
     writeSecret(join(machineDirectory, 'machine.key'), key);
     // The machine may have had other components before.
     for (const name of Object.keys(SECRET_FILE_READERS)) rmSync(join(machineDirectory, name), { force: true });
-    for (const [name, text] of Object.entries(await selectSecretFiles(layout, address, secretsJson, etcd)))
+    const secrets = await selectSecretFiles(layout, address, secretsJson, etcd);
+    for (const [name, text] of Object.entries({ ...secrets, ...(address === layout.members[0] && firstMemberFiles) }))
       writeSecret(join(machineDirectory, name), text);
     for (const [name, text] of generateConfigFiles(layout, address)) files.write(join(address, name), text);
   }
@@ -100,7 +108,7 @@ async function selectSecretFiles(
   address: string,
   secretsJson: string,
   { peerAuthority, rootPassword }: EtcdSecrets,
-): Promise<Partial<Record<keyof typeof SECRET_FILE_READERS, string>>> {
+): Promise<SecretFiles> {
   const peer =
     etcd.includes(address) &&
     (await issueEtcdPeerCertificate(peerAuthority, [address, '127.0.0.1', '::1'], Date.now()));

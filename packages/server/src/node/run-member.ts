@@ -24,6 +24,7 @@ import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries 
 import { requireSafeBinaries } from '../provision/binary-check.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { abandonImport } from '../provision/import-cleanup.ts';
 import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
@@ -71,6 +72,7 @@ export async function runMemberService(
     const listenHost = await resolveListenAddress(config.settings.host);
     const sourcePassword = await readStandbySourcePassword(config.settings);
     const agent = buildAgentOptions(config, { paths, secrets, sourcePassword, provider, listenHost });
+    await requireFreePortIfNoData(paths, config);
     const store = await connectToStore(
       config,
       onProgress => planBootstrap(config, { ...installation, paths, agent }, onProgress, context.stopSignal),
@@ -79,10 +81,11 @@ export async function runMemberService(
     if (!store) return;
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
+      // The cluster may have been created without the import that this member had begun.
+      if (await isAccessible(paths.copyMarker)) await abandonImport(paths, message => context.log.warn(message));
       await rm(paths.copyMarker, { force: true });
       if (store.current.state.released?.done.includes(config.name))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
-      await requireFreePortIfNoData(paths, config);
       await superviseMember(config, context, {
         paths,
         secrets: await MachineSecrets.open(config.secretsPath, store, readSecretGenerations),

@@ -4,6 +4,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { Hono } from 'hono';
 import { HEALTH_CHECKS } from '../api/health.ts';
 import { type ApiServer, serveApi, toErrorResponse } from '../api/index.ts';
+import { readImportStatus, summarizeImport } from '../cluster-dir/import-status.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecretGenerations, selectActiveSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
@@ -63,7 +64,18 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
       const message = `${name} is ${role}, and is waiting for etcd`;
       return c.json({ member: name, role, state: 'running', timeline: null, lagBytes: null, message });
     });
-  app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));
+  app.all('*', c => {
+    const status = state === null ? readImportStatus(clusterPaths(settings.data)) : null;
+    // The request needs no token, and the import's other messages name roles and tables.
+    const error =
+      status?.pid !== process.pid || status.phase === 'finished'
+        ? new UnderstudyError('store-unreachable', { why: waitReason })
+        : new UnderstudyError('still-following', {
+            path: settings.data,
+            progress: `${summarizeImport(status)}${status.obstacle === null ? '' : ', with an obstacle'}`,
+          });
+    return c.json(toErrorResponse(error), 503);
+  });
   const tls = settings.httpTls === 'machine' && machineTls ? await loadApiTls(machineTls) : null;
   const api: ApiServer = await serveApi(
     app,

@@ -3,8 +3,10 @@
 
 import { randomUUID } from 'node:crypto';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { isConnectionUrl } from '@understudy/core/routing';
 import { isAccessible } from '@understudy/os';
-import { readControlFile } from '@understudy/postgres/formats';
+import type { ServerSpec } from '@understudy/postgres/config';
+import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { AgentOptions } from '../agent/messages.ts';
 import { prepareServerSpec } from '../agent/server-spec.ts';
@@ -18,8 +20,11 @@ import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { adoptPolicy, listNamedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
+import { announceWaitingMember } from '../store/etcd/waiting-members.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
+import { findResumableCopy } from './import-cleanup.ts';
+import { importIntoMember } from './import-member.ts';
 import { buildMemberSpec, withMemberUpserted } from './membership.ts';
 import type { BootstrapPlan } from './open-store.ts';
 import { formatDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
@@ -52,7 +57,11 @@ export async function planBootstrap(
       reason: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
     };
   if (restore !== null && restore.by !== name)
-    return { kind: 'wait', reason: `${restore.by} has not restored the data yet` };
+    return {
+      kind: 'wait',
+      reason: `${restore.by} has not ${isConnectionUrl(restore.from) ? 'finished the import' : 'restored the data'} yet`,
+      onWaiting: etcd => announceWaitingMember(etcd, name, resources.provider.version.major),
+    };
   const initdb = restore === null && settings.standby.of === null;
   if (initdb && initialMembers === null)
     return {
@@ -74,7 +83,7 @@ export async function planBootstrap(
         id: randomUUID(),
         creation,
         systemId,
-        ...(restore && { collations: {} }),
+        ...(restore && !isConnectionUrl(restore.from) && { collations: {} }),
         secretsGeneration: (await readSecretGenerations(config.secretsPath)).generation,
       },
       buildMemberSpec(config),
@@ -82,34 +91,42 @@ export async function planBootstrap(
     // A waiting proxy starts with the timings of this first state.
     return adoptPolicy(state, { [name]: listNamedPolicy('members', config) });
   };
-  return { kind: 'create', createState: buildInitialState };
+  // If etcd fails at the last moment, the data must not be fetched again.
+  let initialState: Promise<ClusterState> | undefined;
+  return { kind: 'create', createState: () => (initialState ??= buildInitialState()) };
 }
 
 /**
- * Restores the member's data directory from the archive and returns its system identifier. Throws `archive-unusable`,
- * `archive-foreign` or `moment-unreachable`.
+ * Restores the member's data directory from the archive or the running server, and returns its system identifier.
+ * Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or `moment-unreachable`.
  */
 async function restoreData(
-  { settings }: ServiceSettings,
+  config: ServiceSettings,
   { from, at, backup }: NonNullable<ServiceSettings['restore']>,
   { paths, agent, provider, account }: MemberResources,
   onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): Promise<string> {
-  await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, settings));
-  const origin = await resolveDataOrigin({ kind: 'archive', from, target: at, backupId: backup });
-  // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data,
-  // so it is safe to remove.
-  if (await isAccessible(paths.copyMarker)) await removeMemberDirectory(agent.directory);
-  const spec = await prepareServerSpec(agent, provider, account, null);
-  if (await isAccessible(spec.paths.dataDirectory))
+  await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings));
+  const origin = isConnectionUrl(from)
+    ? null
+    : await resolveDataOrigin({ kind: 'archive', from, target: at, backupId: backup });
+  const { dataDirectory } = memberPaths(agent.directory);
+  if ((await isAccessible(dataDirectory)) && !(await isAccessible(paths.copyMarker)))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
-  if (origin.kind === 'archive')
-    await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
-  await writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
-  const progress: ProgressListener = step => {
-    if (step.kind === 'step' && (step.state === 'begin' || step.state === 'done')) onProgress(step.message);
+  await writeFileDurably(paths.copyMarker, `${origin ? formatDataOrigin(origin) : from}\n`);
+  const prepareSpec = async (): Promise<ServerSpec> => {
+    // Data left by an earlier attempt may be that of another moment. No cluster has used it, so it is safe to remove.
+    if ((await findResumableCopy(paths)) === null) await removeMemberDirectory(agent.directory);
+    return await prepareServerSpec(agent, provider, account, null);
   };
-  await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal });
-  return (await readControlFile(spec.paths.dataDirectory)).systemId;
+  const progress: ProgressListener = ({ state, message }) => {
+    if (state !== 'progress') onProgress(message.replace(/\.$/, ''));
+  };
+  if (origin?.kind === 'archive') {
+    const spec = await prepareSpec();
+    await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
+    await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal });
+  } else await importIntoMember(config, from, prepareSpec, { progress, paths, signal });
+  return (await readControlFile(dataDirectory)).systemId;
 }

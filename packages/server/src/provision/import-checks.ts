@@ -27,7 +27,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { UnfitInstallationError } from './binaries.ts';
 
 /** How often progress is reported during a long step, so that the waiting command sees activity. */
-export const PROGRESS_INTERVAL_MS = 10_000;
+const PROGRESS_INTERVAL_MS = 10_000;
 
 /** The server that a new cluster is copied from. */
 export interface ImportSource extends ExternalServerInfo {
@@ -106,7 +106,7 @@ export async function planImport(
     ...(followsSource && server.hasWildcardSynchronousStandby ? [WILDCARD_STANDBY_OBSTACLE] : []),
     ...(await withImportErrors(displayAddress, () =>
       isPhysical
-        ? findPhysicalCopyObstacles(endpoint)
+        ? findPhysicalCopyObstacles(endpoint, followsSource)
         : findLogicalCopyObstacles(endpoint, { followsSource, targetMajor: provider.version.major }),
     )),
   ];
@@ -167,9 +167,14 @@ async function inspectWithProgress(
   }
 }
 
+/** True if the role could not see everything on the source, so that `checkPhysicalCopy` is needed. */
+export function isPartlyUnchecked({ inspection: { source } }: ImportPlan): boolean {
+  return !source.isSuperuser || source.databases.some(({ connectionError }) => connectionError !== null);
+}
+
 /**
- * Repeats the comparison on a physical copy, if the role could not see everything on the source. `copy` is a
- * superuser's endpoint. Returns the additional findings. Throws `clone-unverified` if the copy is unusable here.
+ * Repeats the comparison on a physical copy. `copy` is a superuser's endpoint. Returns the additional findings.
+ * Throws `clone-unverified` if the copy is unusable here.
  */
 export async function checkPhysicalCopy(
   spec: ServerSpec,
@@ -179,7 +184,6 @@ export async function checkPhysicalCopy(
   const { source: seen, operatorSettings } = inspection;
   const isUnseen = (name: string): boolean =>
     seen.databases.some(database => database.name === name && database.connectionError !== null);
-  if (seen.isSuperuser && !seen.databases.some(({ name }) => isUnseen(name))) return [];
   const { databases, md5Roles } = await inspectServerContents(copy, { searchesForLz4: false });
   const source = { ...seen, md5Roles, databases: databases.filter(({ name }) => isUnseen(name)) };
   const installation =

@@ -2,28 +2,38 @@
 // progress and what differs in the copy. With `followsSource`, the import keeps replicating from the source after the
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
-import { formatBytes } from '@understudy/core/cluster';
+import { UnderstudyError } from '@understudy/core/cluster';
 import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/import';
+import { monotonicMs, sleep } from '@understudy/os';
 import { appendFile, rm } from '@understudy/os/fs';
-import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
+import { DEFAULT_SUPERUSER, type Endpoint } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
-import type { CloneProgress, ImportStreamingOptions } from '@understudy/postgres/datadir';
+import type { CloneProgress, ImportCutoverCommand, ImportStreamingOptions } from '@understudy/postgres/datadir';
 import {
   formatSubscriptionName,
   type ImportResult,
+  importSlotName,
+  listImportSlots,
   listSubscriptions,
+  listUnreadableUnloggedData,
+  readResumableSystemId,
   runLogicalImport,
   runPhysicalImport,
   type SourceSubscription,
   SubscriptionHandover,
 } from '@understudy/postgres/external';
 import {
-  type ImportCutoverPaths,
   isImportCutoverDryRun,
   readImportCutoverRequest,
   removeImportCutoverFiles,
   writeImportCutoverFile,
 } from '../cluster-dir/import-cutover-file.ts';
+import {
+  createImportStatus,
+  type ImportStatus,
+  summarizeImport,
+  writeImportStatus,
+} from '../cluster-dir/import-status.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import {
@@ -31,42 +41,96 @@ import {
   formatFinding,
   type ImportPlan,
   type ImportSource,
-  PROGRESS_INTERVAL_MS,
+  isPartlyUnchecked,
   withImportErrors,
 } from './import-checks.ts';
-
-export type ImportPaths = ImportCutoverPaths & Pick<ClusterPaths, 'importDifferences'>;
+import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 
 const MAX_PRINTED_DIFFERENCES = 50;
+const MAX_KEPT_NOTES = 200;
+const STATUS_INTERVAL_MS = 500;
+const SLOT_INTERVAL_MS = 2000;
 
-interface ImportContext {
+export interface ImportContext {
   readonly progress: ProgressListener;
-  readonly paths: ImportPaths;
-  readonly followsSource: boolean;
+  readonly paths: ClusterPaths;
+  /** Returns the reason why the cluster could not start now, or null. It is called for each cutover and dry run. */
+  readonly findStartObstacle?: () => Promise<string | null>;
   readonly signal?: AbortSignal;
 }
 
+/** Owns an import's status, and shows it to the waiting command and in the status file. */
+class ImportReporter {
+  readonly #context: ImportContext;
+  #status: ImportStatus;
+  #reportedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(source: string, context: ImportContext) {
+    this.#context = context;
+    this.#status = createImportStatus(source);
+  }
+
+  /** Frequent changes of the figures are reported at intervals. */
+  update(change: Partial<ImportStatus>, state: ProgressEvent['state'] = 'progress'): void {
+    this.#status = { ...this.#status, ...change };
+    if (state === 'progress' && monotonicMs() - this.#reportedAtMs < STATUS_INTERVAL_MS) return;
+    this.#reportedAtMs = monotonicMs();
+    const { source, phase, copied } = this.#status;
+    if (phase === 'copying')
+      this.#emit({ state, message: `copying ${source}`, ...copied, bytesTotal: copied?.bytesTotal ?? 0 });
+    else this.#emit({ state, message: state === 'begin' ? `following ${source}` : summarizeImport(this.#status) });
+  }
+
+  /** Reports something that the operator must know, as a sentence without the final period. `status` repeats it. */
+  note(message: string): void {
+    const notes = [...this.#status.notes.filter(note => note.message !== message), { atMs: Date.now(), message }];
+    this.#status = { ...this.#status, notes: notes.slice(-MAX_KEPT_NOTES) };
+    this.#emit({ state: 'done', message });
+  }
+
+  setObstacle(reason: string | null): void {
+    const obstacle = reason && `${this.#status.source} ${reason}.`;
+    if (obstacle === this.#status.obstacle) return;
+    this.#status = { ...this.#status, obstacle };
+    this.#emit(obstacle ? { state: 'warning', message: obstacle } : { state: 'done', message: 'the copy continues' });
+  }
+
+  /** Ends the present phase with a message. */
+  enter(phase: ImportStatus['phase'], event: Pick<ProgressEvent, 'state' | 'message'>): void {
+    this.#emit(event);
+    this.#status = { ...this.#status, phase };
+    writeImportStatus(this.#context.paths, this.#status);
+  }
+
+  #emit(event: Omit<ProgressEvent, 'kind' | 'step'>): void {
+    writeImportStatus(this.#context.paths, this.#status);
+    this.#context.progress({ kind: 'step', step: this.#status.phase === 'copying' ? 'restore' : 'follow', ...event });
+  }
+}
+
 /**
- * Creates the member's data directory by copying the external server. Throws `server-uncopyable`, or the abort reason
- * if the signal is aborted.
+ * Creates the member's data directory by copying the external server. After an error, a physical copy that follows
+ * stays with its slot, and the next call continues it; see `abandonImport`. Throws `server-uncopyable`, or the abort
+ * reason if the signal is aborted.
  */
 export async function importExternalServer(
   spec: ServerSpec,
   server: ImportSource,
   plan: ImportPlan,
-  context: ImportContext,
+  context: ImportContext & { readonly followsSource: boolean },
 ): Promise<void> {
   const { endpoint, displayAddress } = server;
   const { logicalCopy, inspection } = plan;
   const handover = new SubscriptionHandover(endpoint);
-  const { progress, paths, followsSource, signal = new AbortController().signal } = context;
-  let step: Pick<ProgressEvent, 'step' | 'message'> = { step: 'restore', message: `copying ${displayAddress}` };
-  const reportStep = (state: ProgressEvent['state'], extraFields: Partial<ProgressEvent> = {}): void =>
-    progress({ kind: 'step', ...step, state, ...extraFields });
-  const onNote = (message: string): void => {
-    reportStep('done', { message });
-    reportStep('begin');
-  };
+  const { paths, followsSource, signal = new AbortController().signal } = context;
+  const isResumable = async (): Promise<boolean> => (await readResumableSystemId(spec.paths)) !== null;
+  if ((await isResumable()) && (logicalCopy !== null || !followsSource))
+    throw new UnderstudyError('server-uncopyable', {
+      server: displayAddress,
+      why: `${paths.root} holds a physical copy that follows, and ${logicalCopy?.reason ?? '--follow is missing'}. \`understudy destroy\` deletes that copy`,
+    });
+  const reporter = new ImportReporter(displayAddress, context);
+  const onNote = (message: string): void => reporter.note(message);
   const undoHandover = async (): Promise<void> => {
     await handover.undo();
     if (handover.disabled.length > 0)
@@ -74,52 +138,58 @@ export async function importExternalServer(
         `These subscriptions were disabled on ${displayAddress} for the cutover, and could not be enabled again: ${formatSubscriptionNames(handover.disabled)}`,
       );
   };
-  const beginFollowing = (refusal = ''): void => {
+  /** The copy sees a request only after the checks of `checkRequest`. */
+  let command: ImportCutoverCommand | 'checking' = 'follow';
+  const answer = (refusal: string): void => {
     writeImportCutoverFile(paths, displayAddress, refusal);
-    step = { step: 'follow', message: `following ${displayAddress}` };
-    reportStep('begin');
+    command = 'follow';
   };
-  const answerDryRun = (refusal = ''): boolean => {
-    const isDryRun = isImportCutoverDryRun(paths);
-    if (isDryRun) writeImportCutoverFile(paths, displayAddress, refusal);
-    return isDryRun;
+  const checkRequest = async (request: ImportCutoverCommand): Promise<void> => {
+    command = 'checking';
+    const obstacle = await context.findStartObstacle?.().catch((error: Error) => error.message);
+    if (obstacle) return answer(`cannot be taken over yet, because ${obstacle}`);
+    const unreadable = !logicalCopy && isImportCutoverDryRun(paths) ? await listUnreadableUnloggedData(endpoint) : [];
+    if (unreadable.length > 0)
+      onNote(`Warning: the role cannot read this unlogged data, so it will be EMPTY: ${formatNameList(unreadable)}`);
+    command = request;
   };
-  let obstacle: string | null = null;
   const followOptions: ImportStreamingOptions = {
     onBegin: () => {
-      reportStep('done', {
-        message: `${displayAddress} is copied. When no application writes there any more, run \`understudy cluster finish-import\``,
-      });
-      beginFollowing();
+      answer('');
+      const message = `${displayAddress} is copied. When no application writes there any more, run \`understudy cluster finish-import\``;
+      reporter.enter('following', { state: 'done', message });
+      reporter.update({}, 'begin');
     },
-    onLag: lagBytes =>
-      reportStep('progress', {
-        message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
-      }),
-    onObstacle: reason => {
-      if (reason !== null && reason !== obstacle) onNote(`Warning: ${displayAddress} ${reason}`);
-      obstacle = reason;
+    onLag: lagBytes => reporter.update({ lagBytes }),
+    onObstacle: reason => reporter.setObstacle(reason),
+    onNote,
+    getCommand: () => {
+      if (command !== 'follow') return command === 'checking' ? 'follow' : command;
+      const request = readImportCutoverRequest(paths);
+      // If the answer cannot be written, the request is still pending, and is checked again.
+      if (request !== 'follow') checkRequest(request).catch(() => (command = 'follow'));
+      return 'follow';
     },
-    getCommand: () => readImportCutoverRequest(paths),
-    answerDryRun,
+    answerDryRun: () => {
+      const isDryRun = isImportCutoverDryRun(paths);
+      if (isDryRun) answer('');
+      return isDryRun;
+    },
     beforeCutover: () =>
       handover
         .disable()
         .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`)),
-    onCutoverRefused: async refusalReason => {
-      if (answerDryRun(refusalReason)) return;
-      await undoHandover();
-      reportStep('failed', { message: `there was no cutover: ${displayAddress} ${refusalReason}` });
-      beginFollowing(refusalReason);
+    onCutoverRefused: async reason => {
+      if (!isImportCutoverDryRun(paths)) {
+        await undoHandover();
+        reporter.enter('following', { state: 'failed', message: `there was no cutover: ${displayAddress} ${reason}` });
+      }
+      answer(reason);
     },
     signal,
   };
   const onProgress = ({ bytesDone, bytesTotal, elapsedMs = 0 }: CloneProgress): void =>
-    reportStep('progress', {
-      bytesDone,
-      elapsedMs,
-      ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }),
-    });
+    reporter.update({ copied: { bytesDone, elapsedMs, bytesTotal: bytesTotal && Math.max(bytesTotal, bytesDone) } });
   let isCompared = false;
   const onDifferences = async (differences: readonly CopyDifference[]): Promise<void> => {
     if (differences.length > 0)
@@ -130,13 +200,14 @@ export async function importExternalServer(
   const copy = (): Promise<ImportResult> => {
     const inheritedSettings = selectSettingsOfCopy(inspection.source.settings);
     const common = { followOptions: followsSource ? followOptions : null, inheritedSettings, signal };
+    const checkCopy = async (target: Endpoint): Promise<void> => {
+      for (const finding of await checkPhysicalCopy(spec, target, plan)) onNote(formatFinding(finding));
+    };
     if (!logicalCopy)
       return runPhysicalImport(spec, endpoint, {
         ...common,
         onProgress,
-        checkCopy: async target => {
-          for (const finding of await checkPhysicalCopy(spec, target, plan)) onNote(formatFinding(finding));
-        },
+        checkCopy: isPartlyUnchecked(plan) ? checkCopy : null,
       });
     onNote(`${displayAddress} is copied logically: ${logicalCopy.reason}`);
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
@@ -148,30 +219,45 @@ export async function importExternalServer(
       onNote,
     });
   };
-  for (const finding of plan.findings) reportStep('done', { message: formatFinding(finding) });
+  for (const finding of plan.findings) onNote(formatFinding(finding));
   const { superuserRole } = spec.credentials;
   if (superuserRole !== DEFAULT_SUPERUSER)
-    reportStep('done', {
-      message: `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
-    });
+    onNote(
+      `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
+    );
   await rm(paths.importDifferences, { force: true });
-  reportStep('begin');
-  // Report progress periodically, so that the waiting command sees activity even during a long fsync.
-  const progressTimer = setInterval(() => reportStep('progress'), PROGRESS_INTERVAL_MS);
+  const prefix = importSlotName(spec.paths.dataDirectory);
+  if (followsSource) await recordImportSlots(paths, { source: endpoint, prefix }, onNote);
+  reporter.update({}, 'begin');
+  const ended = new AbortController();
+  // The waiting command must also see activity during a long fsync.
+  const reportPeriodically = async (): Promise<void> => {
+    for (; !ended.signal.aborted; await sleep(SLOT_INTERVAL_MS, ended.signal)) {
+      const slots = followsSource ? await listImportSlots(endpoint, prefix).catch(() => null) : null;
+      if (!ended.signal.aborted) reporter.update(slots ? { slots, slotsAtMs: Date.now() } : {});
+    }
+  };
+  void reportPeriodically();
   try {
     let subscriptions = await withImportErrors(displayAddress, () => listSubscriptions(endpoint));
     const result = await withImportErrors(displayAddress, copy);
+    await releaseImportSlots(paths, onNote);
+    // The source's password must not stay in a cluster's directory.
+    await rm(paths.importSource, { force: true });
     // The source may have been shut down for the cutover.
     subscriptions = await listSubscriptions(endpoint).catch(() => subscriptions);
     const areCopied = logicalCopy === null || inspection.source.isSuperuser;
     for (const note of describeSubscriptions(subscriptions, areCopied, result)) onNote(note);
-    reportStep('done', { message: describeImportResult(displayAddress, result) });
+    onNote(describeImportResult(displayAddress, result));
+    reporter.enter('finished', { state: 'done', message: 'the import is finished' });
   } catch (error) {
     await undoHandover();
-    reportStep('failed');
+    if (!(await isResumable())) await releaseImportSlots(paths, onNote);
+    reporter.update({ lagBytes: null, obstacle: signal.aborted ? null : (error as Error).message });
+    reporter.enter('interrupted', { state: 'failed', message: `the import of ${displayAddress} has ended` });
     throw error;
   } finally {
-    clearInterval(progressTimer);
+    ended.abort();
     removeImportCutoverFiles(paths);
   }
 }

@@ -4,7 +4,7 @@ import type { ClusterState } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
-import { EtcdStore } from '../store/etcd/store.ts';
+import { EtcdStore, type EtcdStoreOptions } from '../store/etcd/store.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 
 const RETRY_MS = 500;
@@ -12,7 +12,12 @@ const RETRY_MS = 500;
 /** The action to take while etcd has no cluster: create its initial state, or wait. */
 export type BootstrapPlan =
   | { readonly kind: 'create'; readonly createState: () => Promise<ClusterState> }
-  | { readonly kind: 'wait'; readonly reason: string };
+  | {
+      readonly kind: 'wait';
+      readonly reason: string;
+      /** Called each time that etcd has answered without a cluster. */
+      readonly onWaiting?: (etcd: EtcdStoreOptions) => Promise<unknown>;
+    };
 
 /**
  * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
@@ -26,14 +31,18 @@ export async function openStoreWithRetry(
 ): Promise<EtcdStore | null> {
   let lastMessage = '';
   while (!signal.aborted) {
+    const options = await etcdOptionsWithCurrentCertificates(config);
     const storeOrReason = await EtcdStore.open(
-      await etcdOptionsWithCurrentCertificates(config),
+      options,
       bootstrap.kind === 'create' ? bootstrap.createState : null,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;
+      if (signal.aborted) return null;
       throw error;
     });
     if (storeOrReason instanceof EtcdStore) return storeOrReason;
+    if (signal.aborted) break;
+    if (storeOrReason === null && bootstrap.kind === 'wait') await bootstrap.onWaiting?.(options).catch(() => null);
     const message = storeOrReason ?? (bootstrap.kind === 'wait' ? bootstrap.reason : '');
     if (message !== lastMessage) onWait(message);
     lastMessage = message;

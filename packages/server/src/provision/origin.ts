@@ -23,10 +23,9 @@ import { type RestorePurpose, TURNED_OFF_NOTES } from '../archive/restored-data.
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
-import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
-import { type ImportPaths, importExternalServer } from './import-server.ts';
+import { type ImportContext, importExternalServer } from './import-server.ts';
 
 /**
  * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
@@ -147,12 +146,9 @@ export function formatDataOrigin(origin: ResolvedDataOrigin): string {
   }
 }
 
-export interface RestoreContext {
-  readonly progress: ProgressListener;
+export interface RestoreContext extends ImportContext {
   /** The lowest timeline ID that the server may be promoted to after a restore from an archive. Null means no limit. */
   readonly minTimeline: number | null;
-  readonly paths: ImportPaths;
-  readonly signal?: AbortSignal;
 }
 
 /**

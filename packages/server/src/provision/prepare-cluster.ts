@@ -26,7 +26,7 @@ import { removeImportCutoverFiles } from '../cluster-dir/import-cutover-file.ts'
 import { type DirectoryLock, findLockHolderPid, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState, createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { choosePort } from '../cluster-dir/ports.ts';
+import { choosePort, describeTakenPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { ClusterPorts } from '../cluster-dir/registry.ts';
 import { clearRestartRequest } from '../cluster-dir/restart-request.ts';
@@ -53,6 +53,7 @@ import {
 import { requireSafeBinaries } from './binary-check.ts';
 import { chooseClusterPorts, claimClusterPorts, withMemberPorts } from './cluster-ports.ts';
 import { planImport } from './import-checks.ts';
+import { abandonImport, findResumableCopy, releaseImportSlots } from './import-cleanup.ts';
 import { createInitialDatabase, listInitFiles, wantsInitialDatabase } from './initial-database.ts';
 import {
   type DataOrigin,
@@ -131,7 +132,8 @@ export async function prepareNewOrExistingCluster(
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
     });
-  if (isNew || server !== null)
+  const resumesCopy = server !== null && (await findResumableCopy(paths)) !== null;
+  if ((isNew || server !== null) && !resumesCopy)
     await requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
   if (resolvedOrigin?.kind === 'archive')
     await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
@@ -201,7 +203,12 @@ async function createOrResumeCluster(
   const isNewCluster = directoryMarker === null || !existsSync(paths.state);
   // An event log shows that a cluster has run here, even if its data is elsewhere or on a disk that is not mounted.
   const hasRun = existsSync(paths.events);
-  if (isNewCluster && !hasRun && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
+  const warn = (message: string): void => progress({ kind: 'step', step: 'follow', state: 'done', message });
+  const resumesCopy = origin?.kind === 'server' && (await findResumableCopy(paths)) !== null;
+  if (isNewCluster && !hasRun && existsSync(paths.copyMarker) && !resumesCopy) {
+    await removeMemberDirectories(paths);
+    await releaseImportSlots(paths, warn);
+  }
   if (isNewCluster && (hasRun || (await hasMemberDataDirectory(paths))))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
@@ -251,7 +258,14 @@ async function createOrResumeCluster(
     return { store, secrets, ports, isNewCluster, recoveryOutcome: null };
   }
   const spec = await prepareFirstMember(state, settings, { paths, secrets, provider, account });
-  const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
+  const addresses = [
+    { host: settings.host, port: ports.router },
+    { host: settings.httpHost, port: ports.http },
+    // A logical copy runs on the first member's port.
+    ...Object.values(state.members).slice(origin?.kind === 'server' && origin.importPlan?.logicalCopy ? 1 : 0),
+  ];
+  const findStartObstacle = (): Promise<string | null> => describeTakenPort(addresses);
+  const context = { progress, minTimeline: null, paths, findStartObstacle, ...(signal && { signal }) };
   const [primary, ...replicaIds] = Object.keys(state.members);
   let copies: readonly string[] = [];
   if (createsDatabase) {
@@ -267,7 +281,13 @@ async function createOrResumeCluster(
       throw error;
     }
   }
-  const recoveryOutcome = origin && (await restoreFromOrigin(spec, origin, context));
+  const recoveryOutcome =
+    origin &&
+    (await restoreFromOrigin(spec, origin, context).catch(async (error: unknown) => {
+      // Nothing restarts a cluster that the user has stopped, so its slot would fill the source's disk.
+      if (signal?.aborted) await abandonImport(paths, warn);
+      throw error;
+    }));
   const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);
   const creation = { initdb: true, members: 1 + replicaIds.length };
   // Agents choose the first primary only if a single member has data.

@@ -141,6 +141,8 @@ function findConflict(settings: Settings): string | null {
   if (missing !== undefined || etcd.endpoints.length === 0) return `${missing ?? 'etcd.endpoints'} is missing`;
   if (etcd.manageRoles && !(etcd.user === 'root' && etcd.passwordFile))
     return 'etcd needs the user root and a passwordFile for manageRoles';
+  if (/^postgres(ql)?:\/\/([^/@]*:[^/]*@|.*[?&]password=)/.test(settings.restore.from ?? ''))
+    return 'restore.from has a password, which `config get` would show: use restore.passwordFile';
   if (settings.follows === settings.name) return 'follows names this member itself';
   return settings.httpTls === 'machine' && !isSet('machineTls.ca')
     ? 'httpTls is machine, but machineTls names no certificate'

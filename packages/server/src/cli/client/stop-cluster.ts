@@ -2,12 +2,13 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
+import { existsSync } from '@understudy/os/fs';
 import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid, signalLockHolder } from '../../cluster-dir/lock.ts';
 import { requireServersStopped, stopOrphanedServers, waitForStoppingServers } from '../../cluster-dir/orphans.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
-import { createLocalClient, type LocalCluster } from './target.ts';
+import { createLocalClient, findUnfinishedImport, type LocalCluster } from './target.ts';
 
 /** How long the supervisor gets to exit. The wait continues while a server makes progress in its shutdown. */
 const STOP_TIMEOUT_MS = 60_000;
@@ -15,20 +16,28 @@ const POLL_INTERVAL_MS = 50;
 
 export interface StopOutcome {
   readonly message: string;
+  /** The slots of an import that could not be dropped. */
+  readonly warnings?: readonly string[];
   /** False if nothing was running. */
   readonly stopped: boolean;
 }
 
 /**
  * Stops the cluster's supervisor process through its API, or with SIGTERM if the API does not respond. If no supervisor
- * is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out` or
- * `server-still-running`.
+ * is running, stops any PostgreSQL servers that a killed supervisor left behind. An unfinished import is given up.
+ * Throws `timed-out` or `server-still-running`.
  */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
   // A restore that was killed may have left a restart request behind. Remove the request, or the supervisor would
   // restart the cluster instead of exiting.
   clearRestartRequest(cluster.paths);
-  return await stop(cluster, print);
+  const source = findUnfinishedImport(cluster)?.source;
+  const outcome = await stop(cluster, print);
+  if (!existsSync(cluster.paths.copyMarker)) return outcome;
+  const warnings: string[] = [];
+  await (await import('../../provision/import-cleanup.ts')).abandonImport(cluster.paths, text => warnings.push(text));
+  warnings.forEach(text => print(text));
+  return { ...outcome, warnings, ...(source && { message: `The copy of ${source} is given up.` }) };
 }
 
 /**
@@ -72,6 +81,8 @@ export async function planClusterStop(cluster: LocalCluster): Promise<OperationP
     refusal: null,
   });
   const { paths, supervisorPid } = cluster;
+  const source = findUnfinishedImport(cluster)?.source;
+  if (source) return planWith(`The slots of the import are dropped on ${source}.`, 'The unfinished copy is deleted.');
   if (supervisorPid === null)
     return planWith(
       `No supervisor is running. PostgreSQL servers that are still running in ${paths.root} are stopped.`,

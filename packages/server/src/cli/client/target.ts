@@ -3,6 +3,7 @@
 import { resolve } from 'node:path';
 import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
 import { existsSync, readFileSync } from '@understudy/os/fs';
+import { type ImportStatus, readImportStatus, summarizeImport } from '../../cluster-dir/import-status.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { listRegisteredClusters } from '../../cluster-dir/registry.ts';
@@ -157,9 +158,23 @@ export function createLocalClient(cluster: LocalCluster): ApiClient {
     const { ca } = runtime.http;
     return new ApiClient(apiUrl(runtime), runtime.token, ca === undefined ? null : readCaCertificate(ca, 'status'));
   }
-  if (cluster.supervisorPid !== null && existsSync(paths.importCutoverFile))
-    throw new UnderstudyError('still-following', { path: paths.root });
+  requireNoRunningImport(cluster);
   throw new UnderstudyError(existsSync(paths.marker) ? 'not-running' : 'no-cluster', { path: paths.root });
+}
+
+/** Returns the status of the import that has yet to create this cluster, or null if there is none. */
+export function findUnfinishedImport({ paths, runtime, supervisorPid }: LocalCluster): ImportStatus | null {
+  const status = runtime === null && existsSync(paths.copyMarker) ? readImportStatus(paths) : null;
+  if (status === null) return null;
+  const slots = existsSync(paths.importSource) ? status.slots : [];
+  return { ...status, slots, ...(supervisorPid !== status.pid && { phase: 'interrupted', lagBytes: null }) };
+}
+
+/** Throws `still-following` while an import runs in the cluster's directory. */
+export function requireNoRunningImport(cluster: LocalCluster): void {
+  const status = cluster.supervisorPid === null ? null : findUnfinishedImport(cluster);
+  if (status)
+    throw new UnderstudyError('still-following', { path: cluster.paths.root, progress: summarizeImport(status) });
 }
 
 /** Returns the URL of a local cluster's API. A wildcard listen address is replaced by loopback. */

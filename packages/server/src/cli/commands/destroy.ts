@@ -42,7 +42,7 @@ export async function run(context: CommandContext, options: OperationCliOptions)
       effect: 'deletes all data',
       path: paths.root,
     });
-  await stopCluster(cluster, text => {
+  const { warnings } = await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });
   const remainingFiles = await removeClusterFiles(paths);
@@ -50,7 +50,9 @@ export async function run(context: CommandContext, options: OperationCliOptions)
     remainingFiles.length === 0
       ? `${paths.root} was deleted.`
       : `The cluster was deleted. ${paths.root} stays, because it contains other files: ${remainingFiles.join(', ')}.`;
-  context.terminal.out(options.json ? `${JSON.stringify({ message, left: remainingFiles })}\n` : `${message}\n`);
+  context.terminal.out(
+    options.json ? `${JSON.stringify({ message, left: remainingFiles, warnings })}\n` : `${message}\n`,
+  );
   return EXIT_CODES.ok;
 }
 

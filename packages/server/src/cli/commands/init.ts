@@ -3,10 +3,12 @@
 import { resolve } from 'node:path';
 import { formatRecoveryTargetTime } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { isConnectionUrl } from '@understudy/core/routing';
 import { UNQUOTED_ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../machine/config-files.ts';
 import { generateMachineDirectories, readSavedClusterLayout } from '../../machine/prepare-machines.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { resolveInitSource } from '../options/init-source.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 
 export interface InitOptions extends CommonCliOptions {
@@ -18,7 +20,9 @@ export interface InitOptions extends CommonCliOptions {
   readonly cluster?: string;
   readonly dataDir?: string;
   readonly provider?: string;
-  readonly superuser: string;
+  readonly superuser?: string;
+  readonly postgres?: string;
+  readonly follow?: boolean;
   readonly renew?: boolean;
   readonly rotate?: boolean;
   readonly rotateAll?: boolean;
@@ -41,11 +45,24 @@ const SUPERUSER_NOTICES = {
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
   const mode = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
-  const layout = {
+  const { from = '', follow = false } = options;
+  const base = {
     ...parseLayout(options, readSavedClusterLayout(directory)),
     ...parseRestoreOptions(options, context.cwd),
   };
-  const { addresses, editedFiles } = await generateMachineDirectories(directory, layout, mode, options.superuser);
+  const source = isConnectionUrl(from)
+    ? await resolveInitSource(from, context, base.postgresMajor !== undefined)
+    : null;
+  const postgresMajor = base.postgresMajor ?? source?.server?.major;
+  const layout = { ...base, postgresMajor, ...(source && { restore: { ...source.restore, follow } }) };
+  const superuser = options.superuser ?? source?.server?.superuserRole;
+  const { addresses, editedFiles } = await generateMachineDirectories(
+    directory,
+    layout,
+    mode,
+    superuser,
+    source?.files,
+  );
   context.terminal.out(
     options.json
       ? `${JSON.stringify({ directory, addresses, kept: editedFiles })}\n`
@@ -63,14 +80,13 @@ export async function run(context: CommandContext, options: InitOptions): Promis
  * Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A
  * relative or local time is converted to an absolute time now, using this machine's time zone.
  */
-function parseRestoreOptions({ from, at, backup }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
-  if (from === undefined && (at ?? backup) !== undefined)
-    throw new UnderstudyError('bad-option', {
-      option: at === undefined ? '--backup' : '--at',
-      why: 'needs --from',
-      command: 'init',
-    });
-  if (from === undefined) return {};
+function parseRestoreOptions({ from, at, backup, follow }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
+  const isServer = isConnectionUrl(from ?? '');
+  if (follow && !isServer) throwBadOption('--follow', 'needs --from with the URL of a running server');
+  if (from === undefined || isServer)
+    return (at ?? backup) === undefined
+      ? {}
+      : throwBadOption(at === undefined ? '--backup' : '--at', 'needs --from with an archive');
   const target = parseRecoveryTargetOption(at ?? 'latest', '--at', 'init');
   return {
     restore: {
@@ -79,6 +95,10 @@ function parseRestoreOptions({ from, at, backup }: InitOptions, cwd: string): Pi
       ...(backup !== undefined && { backup }),
     },
   };
+}
+
+function throwBadOption(option: string, why: string): never {
+  throw new UnderstudyError('bad-option', { option, why, command: 'init' });
 }
 
 function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null): ClusterLayout {
@@ -94,10 +114,10 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
     proxies: parseAddressList(options.proxies),
     dataDirectory: options.dataDir ?? previousLayout?.dataDirectory ?? '/var/lib/understudy',
     provider: options.provider ?? previousLayout?.provider ?? 'auto',
+    postgresMajor: options.postgres === undefined ? previousLayout?.postgresMajor : Number(options.postgres),
   };
-  const throwBadOption = (option: string, why: string): never => {
-    throw new UnderstudyError('bad-option', { option, why, command: 'init' });
-  };
+  if (!/^(1[4-9]|[2-9]\d)$/.test(options.postgres ?? '14'))
+    throwBadOption('--postgres', 'must be a major version, 14 or later');
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(layout.cluster))
     throwBadOption('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
   if (layout.etcd.length === 0 || layout.members.length === 0) throwBadOption('--machines', 'no addresses are given');
@@ -105,7 +125,7 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
     address => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(address),
   );
   if (invalidAddress !== undefined) throwBadOption('--machines', `${invalidAddress} is no address or host name`);
-  if (!UNQUOTED_ROLE_NAME_PATTERN.test(options.superuser))
+  if (options.superuser !== undefined && !UNQUOTED_ROLE_NAME_PATTERN.test(options.superuser))
     throwBadOption('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
   if (!['auto', 'embedded', 'system', 'conda'].includes(layout.provider))
     throwBadOption('--provider', 'must be auto, system, conda or embedded');

@@ -6,9 +6,15 @@ import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
 import { findResourceWarnings } from '../../api/warnings.ts';
 import type { ApiClient } from '../client/api-client.ts';
-import { connectToClusterOrProxy } from '../client/target.ts';
+import {
+  connectToClusterOrProxy,
+  createLocalClient,
+  findUnfinishedImport,
+  inspectLocalCluster,
+} from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { rewriteCommandHints } from '../context/command-hints.ts';
+import { type ImportStatusDocument, renderImportStatus, toImportStatusDocument } from '../output/import-view.ts';
 import { renderProxyStatus } from '../output/proxy-status-view.ts';
 import { exitCodeForHealth, renderStatus } from '../output/status-view.ts';
 
@@ -19,9 +25,9 @@ export interface StatusOptions extends CommonCliOptions {
 const WATCH_INTERVAL_MS = 1000;
 
 export async function run(context: CommandContext, options: StatusOptions): Promise<ExitCode> {
-  const client = await connectToClusterOrProxy(context, options, 'status');
-  if (options.watch) return await watch(client, context, options.json ?? false);
-  const status = await fetchStatus(client);
+  const read = await openStatusReader(context, options);
+  if (options.watch) return await watch(read, context, options.json ?? false);
+  const status = await read();
   context.terminal.out(options.json ? `${JSON.stringify(status, null, 2)}\n` : render(status, context));
   return exitCodeForHealth(status.verdict);
 }
@@ -32,6 +38,26 @@ interface StatusWithWarnings extends StatusDocument {
   readonly isUsageUnknown?: true;
 }
 
+type AnyStatus = StatusWithWarnings | ExternalProxyStatus | ImportStatusDocument;
+type StatusReader = () => Promise<AnyStatus>;
+
+/** Reads from the API or, until the cluster has one, from the file of its import. */
+async function openStatusReader(context: CommandContext, options: StatusOptions): Promise<StatusReader> {
+  try {
+    const client = await connectToClusterOrProxy(context, options, 'status');
+    return () => fetchStatus(client);
+  } catch (error) {
+    if (!(error instanceof UnderstudyError && ['still-following', 'not-running'].includes(error.code))) throw error;
+    const directory = String(error.details['path']);
+    if (findUnfinishedImport(inspectLocalCluster(directory)) === null) throw error;
+    return async () => {
+      const cluster = inspectLocalCluster(directory);
+      const status = findUnfinishedImport(cluster);
+      return status ? toImportStatusDocument(status) : await fetchStatus(createLocalClient(cluster));
+    };
+  }
+}
+
 async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings | ExternalProxyStatus> {
   const [status, resourceUsage] = await Promise.all([client.clusterOrProxyStatus(), client.resourceUsage()]);
   if ('kind' in status) return status;
@@ -40,7 +66,8 @@ async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings | Exte
   return { ...status, warnings: findResourceWarnings(noUsage, status, Date.now()), isUsageUnknown: true };
 }
 
-function render(status: StatusWithWarnings | ExternalProxyStatus, { terminal, invocation }: CommandContext): string {
+function render(status: AnyStatus, { terminal, invocation }: CommandContext): string {
+  if ('import' in status) return rewriteCommandHints(invocation, renderImportStatus(status));
   if ('kind' in status) return renderProxyStatus(status, terminal.columns(), terminal.outColors);
   const text = renderStatus(status, {
     warnings: status.warnings,
@@ -58,7 +85,7 @@ function render(status: StatusWithWarnings | ExternalProxyStatus, { terminal, in
  * On a terminal, redraws the status in place. In a pipe or with --json, prints a new document whenever the status
  * changes.
  */
-async function watch(client: ApiClient, context: CommandContext, json: boolean): Promise<ExitCode> {
+async function watch(read: StatusReader, context: CommandContext, json: boolean): Promise<ExitCode> {
   const { terminal } = context;
   const interruptSignal = context.trapInterrupts();
   const redrawsInPlace = terminal.outIsTty && !json;
@@ -66,7 +93,7 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   if (redrawsInPlace) terminal.out(ENTER_ALTERNATE_SCREEN);
   try {
     while (!interruptSignal.aborted) {
-      const text = await fetchStatusText(client, context, json);
+      const text = await fetchStatusText(read, context, json);
       if (redrawsInPlace)
         terminal.out(
           `${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`,
@@ -85,9 +112,9 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
  * Fetches the status and returns it as text. If the API request fails, returns the error as text, so that --watch
  * continues while the cluster is down.
  */
-async function fetchStatusText(client: ApiClient, context: CommandContext, json: boolean): Promise<string> {
+async function fetchStatusText(read: StatusReader, context: CommandContext, json: boolean): Promise<string> {
   try {
-    const status = await fetchStatus(client);
+    const status = await read();
     return json ? `${JSON.stringify(status)}\n` : render(status, context);
   } catch (error) {
     if (!(error instanceof UnderstudyError)) throw error;

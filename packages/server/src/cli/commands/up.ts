@@ -8,7 +8,7 @@ import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { discardSpares, spawnSpares } from '../../node/processes/spawn-program.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
-import { inspectLocalCluster } from '../client/target.ts';
+import { inspectLocalCluster, requireNoRunningImport } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { chooseNewClusterDirectory } from '../options/data-dir.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
@@ -57,6 +57,7 @@ export async function run(
   // A killed supervisor is restarted automatically, so another one may start, or fail to start, at this moment.
   for (let attempt = 1; !options.background; attempt++) {
     if (inspectLocalCluster(path).supervisorPid !== null) {
+      requireNoRunningImport(inspectLocalCluster(path));
       if (origin !== null && attempt === 1) throw new UnderstudyError('restore-into-existing', { path });
       const { handleAlreadyRunningCluster } = await import('../up/already-running.ts');
       const code = await handleAlreadyRunningCluster(path, loadedSettings, context, options);
@@ -139,7 +140,7 @@ async function parseDataOrigin(
   }
   if (isConnectionUrl(from)) {
     if (at !== undefined) throw badOptionError('--at', 'needs an archive: a server can only be copied as it is now');
-    const { resolveServerUrl } = await import('../options/server-url.ts');
+    const { resolveServerUrl } = await import('../../provision/server-url.ts');
     const endpoint = await resolveServerUrl(from, { env, cwd }, message => terminal.err(`${message}\n`));
     return { kind: 'server', endpoint, followsSource: follow ?? false };
   }

@@ -90,7 +90,7 @@ function addExistingServerCommands(cluster: Command, define: DefineCommand): voi
     define(
       cluster,
       'finish-import',
-      'Finish `up --from postgresql://… --follow`: take over the last writes of that server, and start the cluster.',
+      'Finish `up` or `init` with `--from postgresql://… --follow`: take over the last writes of that server, and start the cluster.',
       () => import('../commands/cluster/finish-import.ts'),
     )
       .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')

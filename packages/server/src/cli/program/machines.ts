@@ -77,10 +77,10 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       '--provider <name>',
       'where PostgreSQL comes from: auto, system, conda or embedded (default: auto, or as before)',
     )
+    .option('--postgres <major>', 'major version of PostgreSQL (default: that of the server to copy, or as before)')
     .option(
       '--superuser <role>',
-      'superuser of the cluster; for adopted servers, choose a new role to leave their postgres as it is',
-      'postgres',
+      'superuser of the cluster (default: postgres, unless that is an ordinary role of the server to copy)',
     )
     .option('--renew', 'keep the certificate authority and the secrets, and issue new certificates')
     .option('--rotate', "like --renew, and also create a new token and new passwords for the cluster's own roles")
@@ -89,8 +89,12 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       'like --rotate, and also create a new password for the superuser, which applications may be using',
     )
     .option(
-      '--from <archive>',
-      'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix',
+      '--from <source>',
+      'start the new cluster with the data of a running server (postgresql://…) or of an archive (a directory on the first member, or s3://bucket/prefix)',
+    )
+    .option(
+      '--follow',
+      'with --from postgresql://…: keep following that server until `understudy cluster finish-import`',
     )
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)')
     .option(...BACKUP_OPTION);

@@ -6,10 +6,12 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import { readImportStatus } from '../../cluster-dir/import-status.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { buildSupervisorEnvironment } from '../../node/processes/environment.ts';
 import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
+import { toImportStatusDocument } from '../output/import-view.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
 import { type DetachedSupervisorMessage, deserializeError, type ReadyCluster } from './background-messages.ts';
 
@@ -38,7 +40,7 @@ export async function startDetached(
   const logFile = join(paths.log, 'supervisor.log');
   const view = createProgressView(context.terminal);
   const child = spawnSupervisor(args, logFile);
-  let ready: ReadyCluster;
+  let ready: ReadyCluster | null;
   try {
     ready = await waitUntilHealthy(child, view, logFile);
   } catch (error) {
@@ -49,7 +51,10 @@ export async function startDetached(
     if (child.connected) child.disconnect();
     child.unref();
   }
-  printConnectionInstructions({ ...ready, mode: 'detached' }, context, json);
+  const following = ready === null && readImportStatus(paths);
+  if (ready !== null) printConnectionInstructions({ ...ready, mode: 'detached' }, context, json);
+  else if (json && following) context.terminal.out(`${JSON.stringify(toImportStatusDocument(following), null, 2)}\n`);
+  else context.terminal.err('The copy follows in the background. `understudy status` shows its lag and its slot.\n');
   return EXIT_CODES.ok;
 }
 
@@ -94,7 +99,8 @@ function spawnSupervisor(commandLine: readonly string[], logFile: string): Child
   }
 }
 
-function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<ReadyCluster> {
+/** Returns null when an import has begun to follow, because the cluster then waits for the user. */
+function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<ReadyCluster | null> {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(
       () =>
@@ -115,6 +121,7 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
       switch (message.kind) {
         case 'progress':
           timer.refresh();
+          if (message.event.step === 'follow' && message.event.state === 'begin') return settle(() => resolve(null));
           return view.show(message.event);
         case 'healthy':
           return settle(() => resolve(message));

@@ -96,8 +96,11 @@ async function runSupervisorOnce({
 }: RunContext): Promise<void> {
   const { terminal } = context;
   const view = createProgressView(terminal);
-  const progress: ProgressListener = event =>
-    options.isDetachedChild ? void sendToParent({ kind: 'progress', event }) : view.show(event);
+  const progress: ProgressListener = event => {
+    if (options.isDetachedChild && process.connected) void sendToParent({ kind: 'progress', event });
+    // An import goes on for long after its command has returned.
+    else if (!options.isDetachedChild || event.state !== 'progress') view.show(event);
+  };
   const runEnded = new AbortController();
   try {
     const startOptions = { progress, origin: options.origin, signal: interruptSignal };

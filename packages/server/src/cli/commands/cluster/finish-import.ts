@@ -1,15 +1,24 @@
-// `understudy cluster finish-import`: performs the cutover of an import that was started with `up --from … --follow`.
+// `understudy cluster finish-import`: performs the cutover of an import that was started with `--from … --follow`.
 // The new cluster stops replicating from the server that it is importing (the source server) and starts accepting
 // writes.
 
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { pollUntil } from '@understudy/os';
+import { monotonicMs, sleep } from '@understudy/os';
 import { existsSync } from '@understudy/os/fs';
 import { toErrorResponse } from '../../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../../cluster-dir/import-cutover-file.ts';
+import { readImportStatus, summarizeImport } from '../../../cluster-dir/import-status.ts';
+import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../../node/stall-timeout.ts';
+import type { ApiClient } from '../../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../../client/connection-info.ts';
 import { printPlan } from '../../client/run-operation.ts';
-import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../../client/target.ts';
+import {
+  createLocalClient,
+  findLocalCluster,
+  findUnfinishedImport,
+  inspectLocalCluster,
+  type LocalCluster,
+} from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { exitCodeForHealth } from '../../output/status-view.ts';
 
@@ -18,59 +27,84 @@ export interface ImportCutoverOptions extends CommonCliOptions {
   readonly acceptDataLoss?: boolean;
 }
 
-/**
- * How long to wait for a healthy cluster. The time must suffice for the source's last writes to arrive and for the
- * replicas to clone all the data.
- */
-const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
+/** Requests to the API compete with the copies for the replicas. */
+const STATUS_POLL_MS = 250;
 
 /**
  * Requests the cutover, then waits until the cluster is healthy. Throws `not-following`, `cutover-refused`,
- * `supervisor-failed` or `timed-out`.
+ * `supervisor-failed` or `not-healthy-yet`.
  */
 export async function run(context: CommandContext, options: ImportCutoverOptions): Promise<ExitCode> {
-  const { paths, supervisorPid } = await findLocalCluster(context, options, 'cluster finish-import');
-  if (supervisorPid === null || !existsSync(paths.importCutoverFile))
-    throw new UnderstudyError('not-following', { path: paths.root });
-  const sourceServer = readImportCutoverFile(paths).server;
-  const steps = [
-    `The cluster waits until it has everything that was written to ${sourceServer} by now.`,
-    'It stops following, and starts.',
-  ];
-  const request = options.acceptDataLoss ? 'force-switch' : 'switch';
-  const inspectRunningCluster = (): ReturnType<typeof inspectLocalCluster> => {
-    const cluster = inspectLocalCluster(paths.root);
-    if (cluster.supervisorPid !== supervisorPid)
-      throw new UnderstudyError('supervisor-failed', { why: 'it ended before the cluster was ready', log: paths.log });
-    return cluster;
-  };
-  if (options.dryRun) {
-    requestImportCutover(paths, request, true);
-    const readAnswer = async (): Promise<ReturnType<typeof readImportCutoverFile> | null> => {
-      inspectRunningCluster();
-      return existsSync(paths.importCutoverFile) ? readImportCutoverFile(paths) : null;
-    };
-    const details = await pollUntil(readAnswer, { timeoutMs: HEALTHY_TIMEOUT_MS, intervalMs: POLL_MS });
-    if (details === null) throw new UnderstudyError('timed-out', { what: 'The dry run', limitMs: HEALTHY_TIMEOUT_MS });
-    const refusal = details.why === '' ? null : toErrorResponse(new UnderstudyError('cutover-refused', details)).error;
+  const cluster = await findLocalCluster(context, options, 'cluster finish-import');
+  const { paths } = cluster;
+  if (findUnfinishedImport(cluster)?.phase !== 'following' || !existsSync(paths.importCutoverFile))
+    throw explainMissingCopy(cluster);
+  const { server } = readImportCutoverFile(paths);
+  if (!options.json && !options.dryRun) context.terminal.err(`Taking over from ${server}…\n`);
+  const requestedAtMs = Date.now();
+  requestImportCutover(paths, options.acceptDataLoss ? 'force-switch' : 'switch', options.dryRun);
+  const started = await waitForAnswer(cluster).finally(() => {
+    for (const { atMs, message } of readImportStatus(paths)?.notes ?? [])
+      if (atMs >= requestedAtMs) context.terminal.err(`${message}.\n`);
+  });
+  if (started.runtime === null) {
+    const details = readImportCutoverFile(paths);
+    const error = new UnderstudyError('cutover-refused', details);
+    if (!options.dryRun) throw error;
+    const refusal = details.why === '' ? null : toErrorResponse(error).error;
+    const steps = [
+      `The cluster waits until it has everything that was written to ${server} by now.`,
+      'It stops following, drops its slots there, and starts.',
+    ];
     return printPlan(context, options, { allowed: refusal === null, member: null, steps, refusal });
   }
-  if (!options.json) context.terminal.err(`Taking over from ${sourceServer}…\n`);
-  requestImportCutover(paths, request);
-  const connectionInfo = await pollUntil(
-    async () => {
-      const cluster = inspectRunningCluster();
-      if (existsSync(paths.importCutoverFile))
-        throw new UnderstudyError('cutover-refused', readImportCutoverFile(paths));
-      if (cluster.runtime === null) return null;
-      const info = await fetchConnectionInstructions(createLocalClient(cluster), cluster.runtime.token, 'detached');
-      return info.status.ready ? info : null;
-    },
-    { timeoutMs: HEALTHY_TIMEOUT_MS, intervalMs: POLL_MS },
-  );
-  if (connectionInfo === null)
-    throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });
-  printConnectionInstructions(connectionInfo, context, options.json ?? false);
-  return exitCodeForHealth(connectionInfo.status.verdict);
+  const client = createLocalClient(started);
+  await waitUntilReady(client, context);
+  const instructions = await fetchConnectionInstructions(client, started.runtime.token, 'detached');
+  printConnectionInstructions(instructions, context, options.json ?? false);
+  return exitCodeForHealth(instructions.status.verdict);
+}
+
+function explainMissingCopy(cluster: LocalCluster): UnderstudyError {
+  const status = findUnfinishedImport(cluster);
+  const path = cluster.paths.root;
+  if (status === null) return new UnderstudyError('not-following', { path });
+  const server = status.source;
+  if (cluster.supervisorPid === null) return new UnderstudyError('copy-unfinished', { path, server });
+  const why = status.phase === 'following' ? 'an earlier request is being answered' : summarizeImport(status);
+  return new UnderstudyError('cutover-refused', { server, why: `cannot be taken over yet (${why})` });
+}
+
+/**
+ * Waits until the cluster has an API, or the import has written the cutover file again. The import limits its own
+ * waits, and may copy large tables meanwhile.
+ */
+async function waitForAnswer({ paths, supervisorPid }: LocalCluster): Promise<LocalCluster> {
+  for (let importedAtMs = monotonicMs(); ; await sleep(POLL_MS)) {
+    const cluster = inspectLocalCluster(paths.root);
+    const status = readImportStatus(paths);
+    if (cluster.supervisorPid !== supervisorPid || status?.phase === 'interrupted') {
+      const why = status?.obstacle?.replace(/\.$/, '') ?? 'it ended before the cluster was ready';
+      throw new UnderstudyError('supervisor-failed', { why, log: paths.log });
+    }
+    if (cluster.runtime !== null || existsSync(paths.importCutoverFile)) return cluster;
+    if (status?.phase === 'following') importedAtMs = monotonicMs();
+    if (monotonicMs() - importedAtMs > STALL_TIMEOUT_MS) throw createClusterStalledError(null, STALL_TIMEOUT_MS);
+  }
+}
+
+/** The replicas may copy for hours, so the user learns at once that the primary runs. */
+async function waitUntilReady(client: ApiClient, { terminal }: CommandContext): Promise<void> {
+  const stallTimeout = new StallTimeout(monotonicMs());
+  for (let isAnnounced = false; ; await sleep(STATUS_POLL_MS)) {
+    const status = await client.status();
+    if (status.ready) return;
+    if (stallTimeout.hasStalled(status, monotonicMs())) throw createClusterStalledError(status, STALL_TIMEOUT_MS);
+    if (isAnnounced || status.verdict === 'no-primary') continue;
+    isAnnounced = true;
+    terminal.err(
+      'The primary runs, and applications can connect to the address of `understudy url`. Commits are protected once a replica has copied the data. Waiting for the replicas…\n',
+    );
+  }
 }

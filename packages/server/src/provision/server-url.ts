@@ -1,4 +1,4 @@
-// Resolves the postgresql:// URL that `up --from` accepts for importing a running server.
+// Resolves the postgresql:// URL that `--from` accepts for importing a running server.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, listAddresses, parseConnectionUrl, withEnvironmentDefaults } from '@understudy/core/routing';
@@ -11,7 +11,6 @@ import {
   readPasswordFile,
   tryBothTransports,
 } from '@understudy/router';
-import type { CommandContext } from '../context/command-context.ts';
 
 const PROBE_TIMEOUT_MS = 5_000;
 
@@ -22,8 +21,9 @@ const PROBE_TIMEOUT_MS = 5_000;
  */
 export async function resolveServerUrl(
   url: string,
-  { env, cwd }: Pick<CommandContext, 'env' | 'cwd'>,
+  { env, cwd }: { readonly env: Readonly<Record<string, string | undefined>>; readonly cwd: string },
   warn: (message: string) => void,
+  command = 'up',
 ): Promise<Endpoint> {
   try {
     const parameters = withEnvironmentDefaults(parseConnectionUrl(url), env);
@@ -46,7 +46,7 @@ export async function resolveServerUrl(
     return { ...address, user, password, database, tls: mode === 'disable' ? null : { mode, rootCert, cert, key } };
   } catch (error) {
     if (!(error instanceof TypeError)) throw error;
-    throw new UnderstudyError('bad-option', { option: '--from', why: error.message, command: 'up' });
+    throw new UnderstudyError('bad-option', { option: '--from', why: error.message, command });
   }
 }
 

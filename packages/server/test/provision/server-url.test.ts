@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { resolveServerUrl } from '../../../src/cli/options/server-url.ts';
+import { resolveServerUrl } from '../../src/provision/server-url.ts';
 
 const resolve = (url: string, env: Record<string, string> = {}) =>
   resolveServerUrl(url, { env: { HOME: '/nonexistent', ...env }, cwd: '/' }, () => undefined);

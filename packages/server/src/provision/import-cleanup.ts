@@ -1,0 +1,59 @@
+// Removes the slots of an import from its source server, also after the import's process was killed.
+
+import { formatSourceAddress } from '@understudy/core/cluster';
+import { isAccessible } from '@understudy/os';
+import { readdir, readFile, rm } from '@understudy/os/fs';
+import type { Endpoint } from '@understudy/postgres/client';
+import { dropImportSlots, readResumableSystemId } from '@understudy/postgres/external';
+import { memberPaths } from '@understudy/postgres/formats';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
+import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+
+interface SlotRecord {
+  readonly source: Endpoint;
+  readonly prefix: string;
+}
+
+async function readRecord({ importSource }: ClusterPaths): Promise<SlotRecord | null> {
+  return (await isAccessible(importSource)) ? (JSON.parse(await readFile(importSource, 'utf8')) as SlotRecord) : null;
+}
+
+/** Records where slots are about to be created. The slots of an earlier record for another place are dropped first. */
+export async function recordImportSlots(
+  paths: ClusterPaths,
+  record: SlotRecord,
+  warn: (message: string) => void,
+): Promise<void> {
+  const placeOf = ({ source, prefix }: SlotRecord): string => `${formatSourceAddress(source)} ${prefix}`;
+  if (placeOf((await readRecord(paths)) ?? record) !== placeOf(record)) await releaseImportSlots(paths, warn);
+  await writeFileDurably(paths.importSource, JSON.stringify(record), 0o600);
+}
+
+/** Drops the recorded slots, if any. If that fails, the record stays, and `warn` gets the SQL that drops them. */
+export async function releaseImportSlots(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
+  const record = await readRecord(paths);
+  if (record === null) return;
+  await dropImportSlots(record.source, record.prefix).then(
+    () => rm(paths.importSource, { force: true }),
+    (error: Error) =>
+      warn(
+        `Warning: the copy's slot could not be dropped (${error.message}), and keeps WAL on ${formatSourceAddress(record.source)} until you run there: SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ~ '^${record.prefix}'`,
+      ),
+  );
+}
+
+/** Returns the directory of the member that holds a following copy which can continue, or null. */
+export async function findResumableCopy(paths: ClusterPaths): Promise<string | null> {
+  for (const id of (await isAccessible(paths.members)) ? await readdir(paths.members) : [])
+    if ((await readResumableSystemId(memberPaths(memberDirectory(paths, id)))) !== null)
+      return memberDirectory(paths, id);
+  return null;
+}
+
+/** Gives up an import that does not run: deletes its following copy, and drops its slots. Touches no member's data. */
+export async function abandonImport(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
+  const directory = await findResumableCopy(paths);
+  if (directory !== null) await removeMemberDirectory(directory);
+  await releaseImportSlots(paths, warn);
+}

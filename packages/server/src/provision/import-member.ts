@@ -1,0 +1,94 @@
+// Imports a running server into the first member of a cluster on several machines (`init --from postgresql://…`). The
+// other members wait, and copy that member after the cutover.
+
+import { dirname } from 'node:path';
+import { formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
+import type { ServerSpec } from '@understudy/postgres/config';
+import { requireDiskSpace } from '../cluster-dir/directory.ts';
+import { removeImportCutoverFiles } from '../cluster-dir/import-cutover-file.ts';
+import { createImportStatus, readImportStatus, writeImportStatus } from '../cluster-dir/import-status.ts';
+import { describeTakenPort } from '../cluster-dir/ports.ts';
+import { readReferencedFile } from '../settings/file.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+import { announceWaitingMember } from '../store/etcd/waiting-members.ts';
+import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
+import { inspectImportSource, planImport } from './import-checks.ts';
+import { findResumableCopy } from './import-cleanup.ts';
+import { type ImportContext, importExternalServer } from './import-server.ts';
+import { resolveServerUrl } from './server-url.ts';
+
+const FIRST_RETRY_MS = 2000;
+const MAX_BACKOFF_MS = 60_000;
+
+/**
+ * Fills the member's data directory from the server at `url`. `prepareSpec` clears what an earlier attempt has left.
+ * After a failure, `status` names the reason, and the member tries again. Throws only if the signal is aborted.
+ */
+export async function importIntoMember(
+  config: ServiceSettings,
+  url: string,
+  prepareSpec: () => Promise<ServerSpec>,
+  context: ImportContext & { readonly signal: AbortSignal },
+): Promise<void> {
+  const { paths, progress, signal } = context;
+  const warn = (message: string): void => progress({ kind: 'step', step: 'restore', state: 'warning', message });
+  const { settings } = config;
+  const { passwordFile, follow: followsSource } = settings.restore;
+  const recordInterruption = (obstacle: string): void =>
+    writeImportStatus(paths, {
+      ...(readImportStatus(paths) ?? createImportStatus(url)),
+      pid: process.pid,
+      phase: 'interrupted',
+      lagBytes: null,
+      obstacle,
+    });
+  const attempt = async (): Promise<void> => {
+    const password = passwordFile && { PGPASSWORD: (await readReferencedFile(passwordFile)).replace(/\n$/, '') };
+    const locations = { env: { ...process.env, ...password }, cwd: dirname(config.configPath) };
+    const endpoint = await resolveServerUrl(url, locations, warn, 'init');
+    // The source is asked first, because an earlier attempt may hold the only data that is left.
+    const server = await inspectImportSource(endpoint);
+    const spec = await prepareSpec();
+    if (server.ordinaryRoles.includes(spec.credentials.superuserRole))
+      throw new UnderstudyError('server-uncopyable', {
+        server: server.displayAddress,
+        why: `its ordinary role ${spec.credentials.superuserRole} would become the superuser. Write new files with \`understudy init --superuser ${server.superuserRole}\``,
+      });
+    const plan = await planImport(server, spec, settings.postgres, { ...context, followsSource });
+    if ((await findResumableCopy(paths)) === null) await requireDiskSpace(paths.root, 1, server.bytes);
+    // A logical copy runs on the member's port.
+    const addresses = plan.logicalCopy
+      ? []
+      : ['127.0.0.1', settings.host].map(host => ({ host, port: settings.memberPort }));
+    const findStartObstacle = async (): Promise<string | null> =>
+      (await describeTakenPort(addresses)) ?? (await findMissingMember(config, spec.provider.version.major));
+    await importExternalServer(spec, server, plan, { ...context, followsSource, findStartObstacle });
+  };
+  removeImportCutoverFiles(paths);
+  for (let backoffMs = FIRST_RETRY_MS; ; backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS)) {
+    try {
+      return await attempt();
+    } catch (error) {
+      signal.throwIfAborted();
+      const message = `${(error as Error).message} The next attempt follows after ${formatDuration(backoffMs)}.`;
+      recordInterruption(message);
+      warn(message);
+      await sleep(backoffMs, signal);
+      signal.throwIfAborted();
+    }
+  }
+}
+
+/** Returns the reason why the cluster could not be created now, or null. */
+async function findMissingMember(config: ServiceSettings, major: number): Promise<string | null> {
+  const options = await etcdOptionsWithCurrentCertificates(config);
+  const members = await announceWaitingMember(options, config.name, major).catch((error: Error) => error);
+  if (members instanceof Error) return `etcd takes no writes (${members.message})`;
+  if (members === null) return 'etcd already has a cluster, which a member without `restore` in its file has created';
+  const expected = config.settings.initialMembers ?? 1;
+  if (members.size < expected)
+    return `only ${[...members.keys()].join(', ')} of ${expected} members can start. See the logs of the others`;
+  const different = [...members].find(([, version]) => version !== major);
+  return different ? `${different[0]} has PostgreSQL ${different[1]}, and ${config.name} has ${major}` : null;
+}
