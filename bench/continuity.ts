@@ -47,7 +47,7 @@ async function measure(
 ): Promise<Sample> {
   const { members } = await cluster.status();
   const { parent } = readProcessTable().get(members[0]?.agentPid ?? -1) ?? { parent: -1 };
-  // An adopted postmaster has outlived its agent, and is no longer a descendant of the supervisor.
+  // A postmaster that has outlived its agent is no longer a descendant of the supervisor.
   const roots = [parent, ...members.map(({ postmasterPid }) => postmasterPid ?? -1)];
   const args = ['-n', '-c', values.clients, '-j', '2', '-T', values.seconds, ...workloadArgs, cluster.url];
   const before = cpuMicroseconds(readProcessTable(), roots);

@@ -47,7 +47,7 @@ export class TestCluster extends ClusterControls {
     [this.port, this.httpPort, this.memberPort] = ports;
   }
 
-  /** Starts nothing, for a test that runs `up`, `adopt` or `fork` itself and needs to know the ports beforehand. */
+  /** Starts nothing, for a test that runs `up` or `fork` itself and needs to know the ports beforehand. */
   static async prepare(): Promise<TestCluster> {
     return new TestCluster(await createTemporaryCluster(), [await freePort(), await freePort(), await freePort()]);
   }

@@ -51,17 +51,6 @@ export class MemberService {
     return this.#ended;
   }
 
-  adopt(args: readonly string[] = [], env: NodeJS.ProcessEnv = {}): Promise<ProcessResult> {
-    return run(process.execPath, this.#adoptArgs(args), { env: { NO_COLOR: '1', ...env } });
-  }
-
-  /** Starts an adoption and kills it as soon as it prints its first output. */
-  async adoptInterrupted(): Promise<void> {
-    const child = spawn(process.execPath, this.#adoptArgs([]));
-    child.stderr.once('data', () => child.kill('SIGKILL'));
-    await waitForExit(child, '', 60_000);
-  }
-
   start(): void {
     this.#service = spawn(process.execPath, [UNDERSTUDY_BIN, 'member', '--config', this.file], {
       env: { ...process.env, NO_COLOR: '1' },
@@ -97,10 +86,6 @@ export class MemberService {
       return (await response.json()) as StatusDocument;
     };
     return untilStatus(description, matches, [fetchStatus]);
-  }
-
-  #adoptArgs(args: readonly string[]): string[] {
-    return [UNDERSTUDY_BIN, 'cluster', 'adopt', '--config', this.file, '--pgdata', this.data, ...args];
   }
 }
 
@@ -148,8 +133,8 @@ export class MemberServiceFactory {
   }
 
   /**
-   * Writes a member's configuration file. `server` is an existing server to adopt, or null if Understudy should create
-   * one. `overrides` adds to or replaces the default settings.
+   * Writes a member's configuration file. `server` fixes the port, which is otherwise a free one.
+   * `overrides` adds to or replaces the default settings.
    */
   async write(
     name: string,

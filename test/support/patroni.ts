@@ -1,4 +1,4 @@
-// Runs a Patroni cluster on this machine, as the starting point of adoption tests.
+// Runs a Patroni cluster on this machine.
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

@@ -1,5 +1,4 @@
-// Sets up PostgreSQL servers with Debian's own tools and without Understudy, as the starting point of adoption and
-// import tests.
+// Sets up PostgreSQL servers with Debian's own tools and without Understudy, as the starting point of import tests.
 
 import { spawnSync } from 'node:child_process';
 import { chmodSync, chownSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -36,7 +35,7 @@ export class UnmanagedCluster {
   readonly #account: OsAccount | null;
 
   private constructor(account: OsAccount | null) {
-    this.directory = mkdtempSync(join(tmpdir(), 'understudy-adopt-'));
+    this.directory = mkdtempSync(join(tmpdir(), 'understudy-plain-'));
     this.#account = account;
     chmodSync(this.directory, 0o755);
   }
@@ -136,7 +135,6 @@ export class UnmanagedCluster {
       mkdirSync(config);
       this.#chown(config);
       rmSync(join(data, 'pg_hba.conf'), { force: true });
-      this.#write(join(config, 'start.conf'), '# auto, manual or disabled\nauto\n');
     }
     const files = isSeparate
       ? `data_directory = '${data}'\nhba_file = '${config}/pg_hba.conf'\nident_file = '${config}/pg_ident.conf'\n`

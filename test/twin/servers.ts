@@ -189,7 +189,7 @@ export class TwinServers {
         const before = await loadTime();
         // The new default must not apply to this connection.
         await admin.query(`set ${name} from current`);
-        // The cluster would adopt an ALTER SYSTEM into its own configuration, and keep it.
+        // The cluster would take an ALTER SYSTEM into its own configuration, and keep it.
         const file = join((await admin.query('show data_directory')).rows[0].data_directory, 'user.conf');
         writeFileSync(file, value === null ? '' : `${name} = '${value}'`);
         await admin.query('select pg_reload_conf()');

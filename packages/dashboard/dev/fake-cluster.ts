@@ -158,7 +158,6 @@ export class FakeCluster implements ClusterFacade {
       state: buildState({ rule, members, paused: this.paused ? { atMs: 0 } : null }),
       reports: new Map(reports.map(each => [each.id, each])),
       newMemberLocation: 'here',
-      adoptedServer: null,
       isRestartRunning: false,
     } as const;
     return { ...checkOperation(inputs, request), warnings: [] };

@@ -263,7 +263,6 @@ async function operate(
     case 'move':
     case 'shutdown':
     case 'rebuild-replica':
-    case 'release':
     case 'demote':
     case 'promote':
       return await refuse();

@@ -1,12 +1,5 @@
 // A server's settings and access rules, and the files that hold them.
 
-export {
-  type AdoptionRecord,
-  isAdopted,
-  readAdoptionRecord,
-  resolveDataDirectory,
-  writeAdoptionRecord,
-} from './config/adoption-record.ts';
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
 export { readUnsafeCommitDefaults } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';

@@ -1,4 +1,4 @@
-// Servers that Understudy did not create: inspection, adoption and import.
+// Servers that Understudy did not create: inspection and import.
 
 export { withLocalServer } from './import/local-server.ts';
 export { findPgDumpDirectory } from './import/logical/dump-programs.ts';
@@ -25,16 +25,6 @@ export {
   type ServerInspection,
   type ServerInspectionOptions,
 } from './inspection/compare-server.ts';
-export { findServerBinDirectory, readInheritedConfig } from './inspection/inherited-config.ts';
 export { probeInstallation } from './inspection/installation-support.ts';
-export { probePrimary } from './inspection/probe-primary.ts';
-export { ensureManagedRoles } from './inspection/roles.ts';
 export { inspectServerContents } from './inspection/server-contents.ts';
 export { readServerWideSettings } from './inspection/server-settings.ts';
-export {
-  buildAdoptionRecord,
-  getAdoptedServerPaths,
-  getPreAdoptionSettings,
-  takeOverConfigFiles,
-  writeSettingsForClones,
-} from './inspection/take-over.ts';

@@ -1,6 +1,5 @@
 // One server: start, stop, fencing, observation, promotion and replication.
 
-export { inspectServerForAdoption } from './instance/adoption-inspection.ts';
 export { warmCache } from './instance/cache-warming.ts';
 export {
   type DatabaseCollation,

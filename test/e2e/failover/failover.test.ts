@@ -91,7 +91,7 @@ describe('the primary dies', () => {
     expect(after.term).toBe(before.term);
   });
 
-  it('the cluster survives the death of an agent: PostgreSQL is adopted and the term does not change', async () => {
+  it('the cluster survives the death of an agent: PostgreSQL keeps running and the term does not change', async () => {
     const before = await cluster.waitUntilHealthy();
     const primary = primaryOf(before);
     process.kill(primary.agentPid!, 'SIGKILL');

@@ -279,23 +279,6 @@ export const ERROR_CATALOG = {
       'To create a cluster on several machines, see docs/operating/three-machines.md. To move to another disk, run `understudy replica add`, then `understudy replica remove {id}`.',
     exit: 'refused',
   },
-  'release-refused': {
-    message: 'The cluster cannot be released: {why}.',
-    action: 'Nothing was touched. See `understudy status`. Run the same command again when the problem is solved.',
-    exit: 'refused',
-  },
-  'release-here': {
-    message: 'This cluster was created with `understudy up`, and cannot be released.',
-    action:
-      'Copy its data with `understudy backup create` or pg_dump. Only adopted servers and clusters on several machines can be released.',
-    exit: 'refused',
-  },
-  'cluster-released': {
-    message: 'The cluster {cluster} was released: its servers run without Understudy.',
-    action:
-      'Nothing was touched. To manage the servers again, run `understudy cluster adopt`. To create a new cluster, choose another `cluster` name.',
-    exit: 'refused',
-  },
   'different-major': {
     message: '{member} runs PostgreSQL {running}, but PostgreSQL {installed} is installed there.',
     action:
@@ -562,44 +545,16 @@ export const ERROR_CATALOG = {
     action: 'See `journalctl -xe`. When the problem is solved, run the command again: it continues where it stopped.',
     exit: 'error',
   },
-  'adoption-refused': {
-    message: 'The server cannot be adopted: {why}.',
-    action:
-      'Nothing was touched. `understudy cluster adopt --dry-run` lists every obstacle; see docs/operating/existing-servers.md.',
-    exit: 'refused',
-  },
-  'adoption-unfinished': {
-    message: 'The adoption of the server in {path} was interrupted.',
-    action: 'Run `understudy cluster adopt` again: it continues where it stopped.',
-    exit: 'refused',
-  },
   'adopted-server': {
-    message: '`{command}` was refused, because {id} is your own server, in {path}.',
+    message: 'The cluster in {path} has an adopted server, which this version of Understudy cannot manage.',
     action:
-      'Nothing was touched. To get the server back, run `understudy cluster release` while the cluster is up. To get earlier data, use `understudy fork`.',
-    exit: 'refused',
-  },
-  'server-returned': {
-    message: 'This cluster was released: your server in {path} runs without Understudy.',
-    action:
-      'Run `understudy destroy` to delete what is left of the cluster. That does not touch your server, which you can then adopt again.',
+      'Nothing was touched. Release the server with the version that adopted it. Then import it into a new directory; see docs/operating/existing-servers.md.',
     exit: 'refused',
   },
   'plain-data-directory': {
     message: '{path} is a PostgreSQL data directory, not an Understudy cluster.',
     action:
-      'Nothing was touched. To build a cluster around that server, start it and run `understudy cluster adopt --pgdata {path} --data NEW_DIRECTORY --dry-run`. To copy it instead, see docs/operating/existing-servers.md.',
-    exit: 'error',
-  },
-  'adoption-login': {
-    message: 'The role {role} cannot log in at {host}: {why}.',
-    action:
-      'Nothing was touched. Allow it to log in through the Unix socket (`local all postgres peer` in pg_hba.conf), or use another superuser with --db-user and its password in PGPASSWORD.',
-    exit: 'error',
-  },
-  'adoption-failed': {
-    message: 'The adoption was not completed: {why}.',
-    action: 'When the problem is solved, run the same command again: it continues where it stopped.',
+      'Nothing was touched. To copy that server into a cluster, start it and run `understudy up --from URL --data NEW_DIRECTORY`; see docs/operating/existing-servers.md.',
     exit: 'error',
   },
   'store-unreachable': {

@@ -47,8 +47,6 @@ export const EVENT_KINDS = {
   'switchover-requested': 'An operator asked for a switchover.',
   'failover-requested': 'An operator asked for a failover.',
   'restart-requested': 'An operator asked to restart a server.',
-  'release-requested': 'An operator asked to release the cluster from Understudy.',
-  'server-released': 'A server was released. It now runs without Understudy.',
   'intent-refused': "An operator's request was refused. Nothing was changed.",
   'intent-done': "An operator's request was completed.",
   paused: 'An operator paused the cluster: there are no automatic actions.',

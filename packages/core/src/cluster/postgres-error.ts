@@ -46,11 +46,6 @@ export type PostgresErrorCode =
   | 'disk-full'
   | 'rewind-impossible'
   | 'rewind-failed'
-  /**
-   * `understudy cluster release` (which turns a member back into a standalone PostgreSQL server) could not rewrite the
-   * server's configuration, so the server remains a member.
-   */
-  | 'release-failed'
   | 'archive-too-large';
 
 /**

@@ -5,7 +5,6 @@
 // - `rule` names the primary of the current term (election epoch) and its synchronous standbys (`cohort`).
 //   `rule.established` is true once enough of these standbys have caught up with a new primary.
 // - `intent` is the pending operator request.
-// - `released` is set once `understudy cluster release` has begun to take the cluster out of Understudy's management.
 
 import { formatBytes } from './bytes.ts';
 import type { UnsavedEvent } from './events.ts';
@@ -64,14 +63,10 @@ export function deriveStateChangeEvents(
   else if (newState.rule && !oldState.standby) emitRuleEvents(oldState.rule, newState.rule, newState, emit);
   emitOperatorRequestEvents(oldState, newState, cause, emit);
   if (!oldState.paused && newState.paused) emit('paused', null, newState.rule?.term ?? null);
-  if ((oldState.paused && !newState.paused) || (oldState.released && !newState.released))
-    emit('resumed', null, newState.rule?.term ?? null);
+  if (oldState.paused && !newState.paused) emit('resumed', null, newState.rule?.term ?? null);
   const term = newState.rule?.term ?? null;
   if (oldState.postgres?.version !== newState.postgres?.version) emit('settings-changed', cause.by, term);
   if (oldState.access?.version !== newState.access?.version) emit('access-changed', cause.by, term);
-  if (!oldState.released && newState.released) emit('release-requested', null, term);
-  for (const id of newState.released?.done ?? [])
-    if (!oldState.released?.done.includes(id)) emit('server-released', id, term);
   for (const id of Object.keys(newState.members))
     if (!oldState.members[id]) emit('member-joined', id, null, {}, `${id} was added to the cluster.`);
   for (const id of Object.keys(oldState.members))

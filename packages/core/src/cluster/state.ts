@@ -159,11 +159,6 @@ export interface ClusterState {
   readonly upgrade?: MajorUpgrade | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
-  /**
-   * Present once an operator has run `understudy cluster release`, which takes the cluster out of Understudy's
-   * management.
-   */
-  readonly released?: ReleaseCommandProgress | undefined;
   readonly durability: DurabilitySettings;
   /** Absent until the first `understudy config set` or ALTER SYSTEM. */
   readonly postgres?: ClusterSettings | undefined;
@@ -254,15 +249,6 @@ export interface ArchiveSpec {
   readonly systemSinceMs?: number | undefined;
 }
 
-/**
- * The progress of `understudy cluster release`, in which each member turns its server into an unmanaged PostgreSQL
- * server. `done` lists the members that have finished.
- */
-export interface ReleaseCommandProgress {
-  readonly atMs: number;
-  readonly done: readonly MemberId[];
-}
-
 export interface DurabilitySettings {
   readonly mode: 'quorum' | 'async';
   /** In `quorum` mode, the number of replicas that must have a commit before it is acknowledged. */
@@ -328,7 +314,7 @@ export interface MemberReport {
   readonly rolledBack?: { readonly names: readonly string[]; readonly cause: string };
   /** The `version` of the cluster's access rules that the server's pg_hba.conf has. */
   readonly accessVersion?: number;
-  /** A digest of the lines in pg_hba.conf that Understudy does not manage. Absent on an adopted server. */
+  /** A digest of the lines in pg_hba.conf that Understudy does not manage. */
   readonly hbaDigest?: string;
   /**
    * The server's settings that affect the results of queries and are not at their built-in default. Each value is a

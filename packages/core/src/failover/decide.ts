@@ -5,7 +5,6 @@
 // - `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The term
 //   is `established` once enough of the cohort has caught up with the newly promoted primary.
 // - `intent` is a pending operator request.
-// - `released` is set once an operator has asked Understudy to stop managing the cluster.
 // - `standby` is set if the whole cluster replicates another cluster.
 
 import { isStoppedForUpgrade, type QuorumRule } from '../cluster/index.ts';
@@ -26,7 +25,6 @@ import {
   NO_PROGRESS_TIMEOUT_MULTIPLIER,
 } from './model/view-queries.ts';
 import { handleFailoverRequest, rejectOperatorRequest } from './operations/operator-requests.ts';
-import { decideReleaseFromManagement } from './operations/release.ts';
 import { decideRestartOnReplica } from './operations/restart-request.ts';
 import { decideForElectedPrimary, handlePrimaryDiskFull } from './primary/become-primary.ts';
 import { decideAsRunningPrimary } from './primary/running-primary.ts';
@@ -54,7 +52,6 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
     return upgrade?.done.includes(view.self) === false
       ? []
       : [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
-  if (view.state.released !== undefined) return decideReleaseFromManagement(view, view.state.released);
   if (view.state.paused !== null) return [...decideWhilePaused(view), ...recordProtectionGap(view)];
   if (view.state.members[view.self] === undefined) return decideLeave(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;

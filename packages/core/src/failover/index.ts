@@ -32,7 +32,6 @@ export type * from './model/view.ts';
 export { getActivePrimary, getHighestTerm, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
 export * from './operations/major-upgrade.ts';
 export * from './operations/move.ts';
-export { findReleaseCommandBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';
 export * from './operations/rolling-restart.ts';

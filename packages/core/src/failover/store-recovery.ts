@@ -131,9 +131,9 @@ export function findConflictWithPersistedState(
   revision: number,
 ): string | null {
   if (getHighestTerm(state) < promisedTerm) return 'it has seen a later failover or switchover than etcd has on record';
-  // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if
-  // that cluster never had a primary, or if it was released from Understudy's management.
-  if (promisedTerm === 0 || !savedState?.rule || savedState.released) return null;
+  // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), or
+  // if that cluster never had a primary.
+  if (promisedTerm === 0 || !savedState?.rule) return null;
   const hasMissedUpgrade =
     isSystemOfUpgrade(state.upgrade, savedState.systemId) &&
     (savedState.upgrade?.sequence ?? 0) < state.upgrade!.sequence;

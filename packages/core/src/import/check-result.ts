@@ -1,18 +1,14 @@
-// The result type of the checks that run before a PostgreSQL server is adopted as a cluster member, with one
-// constructor for each severity.
+// The result type of the checks that run before a server is copied, with one constructor for each severity.
 
-/**
- * The result of one check of a server that is to be adopted. Level `stop` blocks the adoption. Level `warn` allows it,
- * but needs the operator's attention.
- */
+/** The result of one check. Level `stop` blocks the copy. Level `warn` allows it, but needs the operator's attention. */
 export interface CheckResult {
-  readonly level: 'ok' | 'note' | 'warn' | 'stop';
+  readonly level: 'note' | 'warn' | 'stop';
   readonly message: string;
   /** Advice for the operator, or null if no action is needed. */
   readonly action: string | null;
 }
 
-const SEVERITY_ORDER = { stop: 0, warn: 1, note: 2, ok: 3 } as const;
+const SEVERITY_ORDER = { stop: 0, warn: 1, note: 2 } as const;
 
 export const blockingResult = (message: string, action: string): CheckResult => ({
   level: 'stop',
@@ -29,7 +25,6 @@ export const informationalResult = (message: string, action: string | null = nul
   message,
   action,
 });
-export const passedResult = (message: string): CheckResult => ({ level: 'ok', message, action: null });
 
 /** Returns the results in display order, most severe first. */
 export function sortBySeverity(checks: readonly CheckResult[]): readonly CheckResult[] {

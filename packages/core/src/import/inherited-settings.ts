@@ -1,4 +1,4 @@
-// Selects the settings that a cluster inherits from the server that it copies or adopts (the "source").
+// Selects the settings that a cluster inherits from the server that it copies (the "source").
 
 import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
 import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
@@ -54,11 +54,6 @@ export function selectInheritedSettings(settings: ServerWideSettings): PostgresS
     settings,
     (name, source) => isInheritedSetting(name) && (source === 'file' || source === 'command-line'),
   );
-}
-
-/** Returns the settings that an adopted server would lose when Understudy starts it with its own command line. */
-export function selectCommandLineSettings(settings: ServerWideSettings): PostgresSettings {
-  return selectSettings(settings, (name, source) => source === 'command-line' && isShareableSetting(name));
 }
 
 /** Libraries whose workers in a copy would take changes from a publisher that are meant for the source. */

@@ -1,7 +1,6 @@
 // Compares an existing server (the "source") with the installation that is to run its data, and lists what would be
 // unreadable, wrong or different. Commands show the results before they copy or change anything.
 
-import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
 import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
   blockingResult,
@@ -19,10 +18,9 @@ import {
   listRequiredSettings,
   preloadsPgCron,
   SUBSCRIBER_LIBRARIES,
-  selectCommandLineSettings,
   selectInheritedSettings,
 } from './inherited-settings.ts';
-import type { DatabaseContents, InstallationSupport, ServerContents, ServerWideSettings } from './server-contents.ts';
+import type { DatabaseContents, InstallationSupport, ServerContents } from './server-contents.ts';
 
 export interface ServerComparisonInputs {
   readonly source: ServerContents;
@@ -33,7 +31,7 @@ export interface ServerComparisonInputs {
    * A logical copy compresses values and builds indexes again. The other methods use the source's files. For a
    * standby cluster and in a major upgrade, the roles and the configuration stay as they are.
    */
-  readonly method: 'physical-copy' | 'logical-copy' | 'adoption' | 'standby-cluster' | 'major-upgrade';
+  readonly method: 'physical-copy' | 'logical-copy' | 'standby-cluster' | 'major-upgrade';
 }
 
 const USE_OTHER_PROGRAMS = 'choose another installation (--provider, --bin-dir)';
@@ -47,31 +45,9 @@ export function compareServerWithInstallation(inputs: ServerComparisonInputs): r
     ...(inputs.method === 'logical-copy' || inputs.method === 'major-upgrade' ? checkColumnOptions(inputs) : []),
     ...checkCollations(inputs),
     ...checkRejectedSettings(inputs),
-    ...(inputs.method === 'adoption' ? checkAdoptedServer(inputs) : []),
     ...(inputs.method === 'physical-copy' || inputs.method === 'logical-copy' ? checkCopy(inputs) : []),
     ...checkRolesAndVisibility(inputs),
   ]);
-}
-
-/**
- * Checks that a replica that is being adopted gives the same results as its primary, because a router sends the same
- * statement to either.
- */
-export function compareReplicaSettings(
-  replica: ServerWideSettings,
-  primary: ServerWideSettings,
-): readonly CheckResult[] {
-  const differences = RESULT_SETTINGS.flatMap(name => {
-    const [here, there] = [replica[name], primary[name]];
-    if (!here || !there || here.source === 'hidden' || there.source === 'hidden') return [];
-    return here.value === there.value ? [] : [`${name} is '${here.value}' here and '${there.value}' on the primary`];
-  });
-  return resultIfAny(differences, list =>
-    blockingResult(
-      `It would give other results than the primary: ${list}.`,
-      'Give both servers the same values, and reload.',
-    ),
-  );
 }
 
 function resultIfAny(names: readonly string[], createResult: (list: string) => CheckResult): readonly CheckResult[] {
@@ -222,39 +198,6 @@ function checkRejectedSettings({ source, installation, method }: ServerCompariso
   });
 }
 
-function checkAdoptedServer({ source }: ServerComparisonInputs): readonly CheckResult[] {
-  const commandLineNames = Object.keys(selectCommandLineSettings(source.settings));
-  return [
-    ...resultIfAny(
-      commandLineNames.filter(name => source.settings[name]?.overridesAlterSystem),
-      list =>
-        blockingResult(
-          `Its command line overrides what ALTER SYSTEM has set for ${list}. Understudy starts servers without that command line.`,
-          'Run ALTER SYSTEM RESET for each, to keep the present values.',
-        ),
-    ),
-    ...resultIfAny(commandLineNames, list =>
-      informationalResult(
-        `These settings come from its command line or environment, and are kept: ${list}.`,
-        'To change one later, set it under `postgres:`.',
-      ),
-    ),
-    ...resultIfAny(
-      collect(source, database => database.unloggedTables),
-      list =>
-        warningResult(
-          `Unlogged tables are not replicated, and are empty after a failover: ${list}.`,
-          'ALTER TABLE … SET LOGGED keeps their rows.',
-        ),
-    ),
-    ...resultIfAny(source.walLocation === null ? [] : [source.walLocation], location =>
-      informationalResult(
-        `pg_wal is a link to ${location}. This member keeps it, also when it is copied again. New members have their WAL in their data directories.`,
-      ),
-    ),
-  ];
-}
-
 /** Settings whose loss no client notices. */
 const UNREPORTED_SETTINGS = /^(log_|syslog_|ssl_|unix_socket_|dynamic_shared_memory_type$|autovacuum_worker_slots$)/;
 
@@ -307,13 +250,12 @@ function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readon
 }
 
 function checkRolesAndVisibility({ source, method }: ServerComparisonInputs): readonly CheckResult[] {
-  const isAdoption = method === 'adoption';
   const keepsAccess = method === 'standby-cluster' || method === 'major-upgrade';
   return [
     ...resultIfAny(keepsAccess ? [] : source.md5Roles, list =>
       warningResult(
-        `Roles with MD5 passwords cannot log in ${isAdoption ? 'through a router' : 'to the copy'}: ${list}.`,
-        `Reset their passwords with password_encryption = 'scram-sha-256', or admit them with the method md5 (\`understudy config access set\`)${isAdoption ? '; direct connections to the servers are not affected' : ''}.`,
+        `Roles with MD5 passwords cannot log in to the copy: ${list}.`,
+        `Reset their passwords with password_encryption = 'scram-sha-256', or admit them with the method md5 (\`understudy config access set\`).`,
       ),
     ),
     ...resultIfAny(

@@ -1,5 +1,5 @@
 // The inputs of the comparison between an existing server (the "source") and the PostgreSQL installation that is to run
-// its data, after `up --from` or `adopt`. The server package collects them.
+// its data. The server package collects them.
 
 /** The server-wide value of a setting, without the effect of ALTER ROLE and ALTER DATABASE. */
 export interface ServerSetting {
@@ -10,8 +10,6 @@ export interface ServerSetting {
    * its database hides the server-wide value, so `value` says nothing about the server.
    */
   readonly source: 'default' | 'file' | 'command-line' | 'hidden';
-  /** True if ALTER SYSTEM has set another value, which takes effect once the command line no longer overrides it. */
-  readonly overridesAlterSystem?: boolean;
 }
 
 /** Settings by their lower-case names. */
@@ -53,7 +51,6 @@ export interface DatabaseContents {
   readonly lz4Objects: readonly string[];
   /** Tables that had to be searched for values compressed with lz4, but that the role may not read. */
   readonly unsearchedTables: readonly string[];
-  readonly unloggedTables: readonly string[];
   /** Options that the server has added to columns by itself, and that a dump includes. */
   readonly automaticColumnOptions: readonly string[];
 }

@@ -5,7 +5,6 @@
 // - `term` numbers the elections.
 // - `rule` is the record of a term: its primary, timeline and synchronous standbys (`cohort`).
 // - `intent` is a pending operator request, such as a switchover.
-// - `released` is present once an operator has taken the cluster out of Understudy's management.
 
 import * as z from 'zod';
 import { UPGRADE_STEPS } from '../cluster/major-upgrade.ts';
@@ -206,7 +205,6 @@ const schema = z.looseObject({
     })
     .optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
-  released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({
     mode: z.enum(['quorum', 'async']),
     acks: z.number().int().positive(),

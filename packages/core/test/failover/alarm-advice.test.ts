@@ -12,7 +12,7 @@ import {
 import { buildState, healthyReports, memberSpec, replica, report } from './view-builder.ts';
 
 /** Commands that `checkOperation` does not govern. */
-const OTHER_COMMANDS = /^(logs|status|events|config|init|machine (status|recover)|proxy|up|cluster adopt)\b/;
+const OTHER_COMMANDS = /^(logs|status|events|config|init|machine (status|recover)|proxy|up)\b/;
 
 const requestsFor = (id: string): Record<string, OperationRequest> => ({
   switchover: { kind: 'switchover', to: null },
@@ -55,7 +55,6 @@ test('G18: alarms advise each operation in some situation, and never one that is
       state: buildState(change),
       reports: new Map(reports.map(each => [each.id, each])),
       newMemberLocation: 'here',
-      adoptedServer: change.standby ? null : { member: 'n3', dataDirectory: '/mine' },
       isRestartRunning: false,
     } as const;
     for (const code of Object.keys(ALARMS))

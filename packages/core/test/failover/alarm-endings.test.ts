@@ -35,7 +35,6 @@ test.each<[string, AlarmCode, Partial<ClusterState>, Partial<MemberReport>, RegE
   ['a failover is complete', 'primary-disk-full', failedOver(true), FULL, /No acknowledged .* may still need repair/],
   ['a failover was forced', 'needs-accept-data-loss', failedOver(false), {}, /n2 is the new .* may have been lost/],
   ['the server is down', 'replica-failing', failedOver(true), { server: { kind: 'absent' } }, /^open$/],
-  ['the cluster is released', 'writes-blocked', { released: { atMs: 0, done: [] } }, {}, /no longer checked/],
 ])('the end of an alarm when %s', (_name, code, state, n1, expected) => {
   expect(endingOf(code, state, n1)).toMatch(expected);
 });

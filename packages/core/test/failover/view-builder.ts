@@ -139,7 +139,6 @@ const LOCAL: LocalAgentState = {
   routersDrained: false,
   managedSlots: null,
   slots: [],
-  isReconfiguredAsUnmanaged: false,
 };
 
 export interface ViewParts {

@@ -1,6 +1,5 @@
 import { expect, test } from 'vitest';
 import {
-  compareReplicaSettings,
   compareServerWithInstallation,
   type DatabaseContents,
   type InstallationSupport,
@@ -8,7 +7,6 @@ import {
   type ServerComparisonInputs,
   type ServerContents,
   type ServerWideSettings,
-  selectCommandLineSettings,
   selectSettingsOfCopy,
   type UsedCollation,
 } from '../../src/import/index.ts';
@@ -20,7 +18,7 @@ interface Case {
   readonly operatorSettings?: Record<string, string>;
 }
 
-const METHODS: readonly ServerComparisonInputs['method'][] = ['physical-copy', 'logical-copy', 'adoption'];
+const METHODS: readonly ServerComparisonInputs['method'][] = ['physical-copy', 'logical-copy'];
 const file = (value: string): ServerWideSettings[string] => ({ value, source: 'file' });
 
 function compare({ database, source, installation, operatorSettings = {} }: Case, method: (typeof METHODS)[number]) {
@@ -39,7 +37,6 @@ function compare({ database, source, installation, operatorSettings = {} }: Case
           name: 'shop',
           connectionError: null,
           unsearchedTables: [],
-          unloggedTables: [],
           automaticColumnOptions: [],
           ...empty,
           ...database,
@@ -90,13 +87,13 @@ const PRELOADED: Case = {
 };
 const LZ4: Case = { database: { lz4Objects: ['docs.body'] } };
 
-// The levels are those of the worst result that contains the text, for a physical copy, a logical copy and an adoption.
+// The levels are those of the worst result that contains the text, for a physical copy and a logical copy.
 test.each<[string, Case, string, string]>([
-  ['nothing special', {}, '', '- - -'],
-  ['lz4 that the installation lacks', LZ4, 'docs.body (database shop)', 'stop note stop'],
-  ['lz4 that it has', { ...LZ4, installation: { hasLz4: true } }, '', '- - -'],
-  ['tables that were not searched for lz4', { database: { unsearchedTables: ['docs'] } }, 'docs', 'warn - warn'],
-  ['WAL compression', rejected('wal_compression', 'zstd'), 'zstd', 'stop - stop'],
+  ['nothing special', {}, '', '- -'],
+  ['lz4 that the installation lacks', LZ4, 'docs.body (database shop)', 'stop note'],
+  ['lz4 that it has', { ...LZ4, installation: { hasLz4: true } }, '', '- -'],
+  ['tables that were not searched for lz4', { database: { unsearchedTables: ['docs'] } }, 'docs', 'warn -'],
+  ['WAL compression', rejected('wal_compression', 'zstd'), 'zstd', 'stop -'],
   [
     'compression that a role has set',
     {
@@ -104,54 +101,48 @@ test.each<[string, Case, string, string]>([
       source: { scopedSettings: [{ name: 'default_toast_compression', value: 'lz4' }] },
     },
     'lz4',
-    'stop stop stop',
+    'stop stop',
   ],
-  ['a missing monetary locale', rejected('lc_monetary', 'de_DE'), 'de_DE', 'stop stop stop'],
+  ['a missing monetary locale', rejected('lc_monetary', 'de_DE'), 'de_DE', 'stop stop'],
   [
     'a missing extension',
     { database: { extensions: ['geo'] }, installation: { missingExtensions: ['geo'] } },
     'geo',
-    'stop stop stop',
+    'stop stop',
   ],
-  ['an unknown column option', { installation: { unknownColumnOptions: ['pg_attver'] } }, 'pg_attver', '- stop -'],
-  ['the library of an older version of an extension', library(true), 'geo-2', 'stop - stop'],
-  ['the library of a C function', library(false), 'geo-2', 'stop stop stop'],
-  ['a missing preloaded library', PRELOADED, 'library audit', 'stop stop stop'],
-  [
-    'one that the operator left out',
-    { ...PRELOADED, operatorSettings: { shared_preload_libraries: 'a' } },
-    '',
-    '- - -',
-  ],
-  ['a missing locale', { installation: { missingLibcLocales: ['de_DE'] } }, 'de_DE', 'stop stop stop'],
-  ['a missing ICU locale', collated({ locale: 'sv' }), 'sv (ICU)', 'stop stop stop'],
-  ['the same collation version', collated({}), '', '- - -'],
-  ['another version', collated({ actualVersion: '1' }), 'version 1, here 2', 'stop warn stop'],
-  ['an unknown version', collated({ actualVersion: null }), 'version unknown', 'stop warn stop'],
-  ['another version without indexes', collated({ actualVersion: '1', dependents: [] }), 'version 1', 'warn warn warn'],
+  ['an unknown column option', { installation: { unknownColumnOptions: ['pg_attver'] } }, 'pg_attver', '- stop'],
+  ['the library of an older version of an extension', library(true), 'geo-2', 'stop -'],
+  ['the library of a C function', library(false), 'geo-2', 'stop stop'],
+  ['a missing preloaded library', PRELOADED, 'library audit', 'stop stop'],
+  ['one that the operator left out', { ...PRELOADED, operatorSettings: { shared_preload_libraries: 'a' } }, '', '- -'],
+  ['a missing locale', { installation: { missingLibcLocales: ['de_DE'] } }, 'de_DE', 'stop stop'],
+  ['a missing ICU locale', collated({ locale: 'sv' }), 'sv (ICU)', 'stop stop'],
+  ['the same collation version', collated({}), '', '- -'],
+  ['another version', collated({ actualVersion: '1' }), 'version 1, here 2', 'stop warn'],
+  ['an unknown version', collated({ actualVersion: null }), 'version unknown', 'stop warn'],
+  ['another version without indexes', collated({ actualVersion: '1', dependents: [] }), 'version 1', 'warn warn'],
   [
     'another version in a database that cannot be seen',
     collated({ actualVersion: '1', dependents: [] }, { connectionError: 'no entry' }),
     'version 1',
-    'stop warn stop',
+    'stop warn',
   ],
-  ['indexes from before an upgrade of the library', collated({ recordedVersion: '1' }), 'names_pkey', 'stop - stop'],
-  ['pglogical', { source: { settings: { shared_preload_libraries: file('pglogical') } } }, 'pglogical', 'warn warn -'],
-  ['MD5 passwords', { source: { md5Roles: ['legacy'] } }, 'legacy', 'warn warn warn'],
-  ['unlogged tables', { database: { unloggedTables: ['carts'] } }, 'carts', '- - warn'],
-  ['a linked pg_wal', { source: { walLocation: '/wal' } }, '/wal', 'note note note'],
-  ['a setting that is not copied', { source: { settings: { work_mem: file('9') } } }, 'work_mem', 'note note -'],
+  ['indexes from before an upgrade of the library', collated({ recordedVersion: '1' }), 'names_pkey', 'stop -'],
+  ['pglogical', { source: { settings: { shared_preload_libraries: file('pglogical') } } }, 'pglogical', 'warn warn'],
+  ['MD5 passwords', { source: { md5Roles: ['legacy'] } }, 'legacy', 'warn warn'],
+  ['a linked pg_wal', { source: { walLocation: '/wal' } }, '/wal', 'note note'],
+  ['a setting that is not copied', { source: { settings: { work_mem: file('9') } } }, 'work_mem', 'note note'],
   [
     'a hidden setting',
     { source: { settings: { timezone: { value: 'UTC', source: 'hidden' } } } },
     'timezone',
-    'warn warn -',
+    'warn warn',
   ],
   [
-    'a command line that overrides ALTER SYSTEM',
-    { source: { settings: { timezone: { value: 'UTC', source: 'command-line', overridesAlterSystem: true } } } },
+    'a setting on the command line',
+    { source: { settings: { timezone: { value: 'UTC', source: 'command-line' } } } },
     'timezone',
-    'note note stop',
+    'note note',
   ],
 ])('compares a server with %s', (_what, inputs, text, levels) => {
   const found = METHODS.map(
@@ -168,7 +159,7 @@ test('a major upgrade loads a dump of the schema, and a standby cluster does not
   expect(compare(inputs, 'standby-cluster')).toEqual([]);
 });
 
-test('a copy inherits what changes results, and an adopted server keeps its command line', () => {
+test('a copy inherits what changes results', () => {
   const settings: ServerWideSettings = {
     timezone: { value: 'Asia/Tokyo', source: 'command-line' },
     work_mem: { value: '9000', source: 'command-line' },
@@ -185,7 +176,6 @@ test('a copy inherits what changes results, and an adopted server keeps its comm
     shared_preload_libraries: 'pg_cron',
     'cron.max_running_jobs': '0',
   });
-  expect(selectCommandLineSettings(settings)).toEqual({ timezone: 'Asia/Tokyo', work_mem: '9000' });
 });
 
 test('lists preloaded libraries', () => {
@@ -195,12 +185,4 @@ test('lists preloaded libraries', () => {
     { name: 'search_path', value: 'd' },
   ];
   expect(listPreloadedLibraries(settings)).toEqual(['a', '$libdir/b', '$libdir/plugins/c']);
-});
-
-test('a replica must give the same results as its primary', () => {
-  const primary = { timezone: file('UTC'), work_mem: file('1') };
-  expect(compareReplicaSettings({ ...primary, work_mem: file('2') }, primary)).toEqual([]);
-  expect(compareReplicaSettings({ timezone: file('Asia/Tokyo') }, primary)).toMatchObject([
-    { level: 'stop', message: expect.stringContaining("timezone is 'Asia/Tokyo' here and 'UTC'") },
-  ]);
 });

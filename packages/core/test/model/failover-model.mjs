@@ -7,7 +7,7 @@
 //
 // Each of these options disables one rule. The model then finds a lost write, and prints the shortest trace to it:
 //   recruit=1 promote after one vote instead of an election quorum joint=0 an election under an unestablished rule
-//   ignores the earlier rules barrier=0 the store adopts a smaller cohort (or leaves acks 0) before its members have
+//   ignores the earlier rules barrier=0 the store takes a smaller cohort (or leaves acks 0) before its members have
 //   every acknowledged write syncfirst=0 the winner accepts writes before its synchronous names are set oldack=1
 //   (terms=4 entries=1) writes of an older term count as acknowledged before the new rule is established (Raft, figure
 //   8)

@@ -85,7 +85,7 @@ class NoJointRules extends Mutation {
   }
 }
 
-/** The store adopts a smaller cohort before its members have every acknowledged write. */
+/** The store records a smaller cohort before its members have every acknowledged write. */
 class NoBarrier extends Mutation {
   override view(view: AgentView, agent: SimAgent): AgentView {
     const names = agent.postgres.namesText;

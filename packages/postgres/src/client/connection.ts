@@ -1,16 +1,15 @@
 // Administrative connections to a PostgreSQL server, used by agents and commands. They have hard timeouts, try fallback
 // logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
 
-import type { Socket } from 'node:net';
+import { Socket } from 'node:net';
 import { getInternalSessionSettings, PostgresError, type SourceTlsSettings } from '@understudy/core/cluster';
-import { errnoOf, monotonicMs, type OsAccount, raceTimeout } from '@understudy/os';
+import { errnoOf, monotonicMs, raceTimeout } from '@understudy/os';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import pg from 'pg';
 import { formatSessionOptions } from './conninfo.ts';
 import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
 import type { TlsFilePaths } from './tls-files.ts';
 import { loadTlsOptions, type TlsOptions } from './tls-options.ts';
-import { createPeerAuthSocket } from './unix-socket.ts';
 
 /** The address and login for an administrative connection to a server. */
 export interface Endpoint {
@@ -32,11 +31,6 @@ export interface Endpoint {
    * absent, the connection accepts both.
    */
   readonly protocol?: 'sql' | 'replication';
-  /**
-   * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
-   * directory.
-   */
-  readonly peerAccount?: OsAccount | null;
   /**
    * The TLS settings for a server on another machine: `TlsFilePaths` for a member of this cluster, or
    * `SourceTlsSettings` for a connection that follows a libpq sslmode. Null means no encryption.
@@ -177,7 +171,7 @@ class ReusableConnection implements Connection {
   constructor(endpoint: Endpoint, ssl: TlsOptions, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
-    this.socket = closeIfPeerIsLost(createPeerAuthSocket(endpoint.peerAccount ?? null), KEEPALIVE_IDLE_MS);
+    this.socket = closeIfPeerIsLost(new Socket(), KEEPALIVE_IDLE_MS);
     this.client = createPgClient(endpoint, ssl, database, applicationName, this.socket);
     // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {

@@ -10,7 +10,7 @@ export interface Credentials {
    * password since.
    */
   readonly superuser: string;
-  /** The name of that superuser: `postgres`, or possibly another name in an adopted cluster. */
+  /** The name of that superuser: `postgres`, unless `init --superuser` or the copied data has another. */
   readonly superuserRole: string;
   /** The password of `understudy_replication`. */
   readonly replication: string;

@@ -1,21 +1,6 @@
-// Locates a member's Unix socket, and connects to it as the operating-system account that runs PostgreSQL.
+// Locates a member's Unix socket.
 
-import { Socket } from 'node:net';
 import { join } from 'node:path';
-import { type OsAccount, runAsAccountSync } from '@understudy/os';
-
-/**
- * Returns a socket that connects as `account`, for `peer` authentication. The effective user is switched only around
- * `connect`, which suffices because Node.js calls connect(2) synchronously and the kernel records the user at that
- * moment. If this process is not root, or `account` is null, the socket connects as the current user.
- */
-export function createPeerAuthSocket(account: OsAccount | null): Socket {
-  const socket = new Socket();
-  if (account === null || process.geteuid?.() !== 0) return socket;
-  const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;
-  socket.connect = (...args: unknown[]) => runAsAccountSync(account, () => connect(...args));
-  return socket;
-}
 
 /** sockaddr_un holds 104 bytes on macOS and the BSDs and 108 on Linux, including the terminating zero. */
 const MAX_PATH_BYTES = 103;

@@ -7,7 +7,7 @@ import { readIfExists } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import { parseAutoConf } from './auto-conf.ts';
 import { rewriteFileAtomically } from './rewrite-file.ts';
-import { DURABILITY_SETTINGS, managedSettingNames, quoteConfigFileValue, renderDefaultsConf } from './settings.ts';
+import { DURABILITY_SETTINGS, managedSettingNames, renderDefaultsConf } from './settings.ts';
 import {
   CONFIG_INCLUDE_LINES,
   parseSettingName,
@@ -74,7 +74,7 @@ async function planAutoConf({ account, paths, provider }: ServerSpec): Promise<F
 const MANAGED_INCLUDE = /^\s*include\s*=?\s*'(.*\/)?understudy\.conf'/i;
 
 async function planIncludes(spec: ServerSpec): Promise<FileRepair | null> {
-  const path = spec.paths.configFile ?? join(spec.paths.dataDirectory, 'postgresql.conf');
+  const path = join(spec.paths.dataDirectory, 'postgresql.conf');
   // latin1 preserves every byte. Only the user can replace a lost file, which PostgreSQL itself reports.
   const text = await readFile(path, 'latin1').catch(() => null);
   if (text === null) return null;
@@ -90,22 +90,15 @@ async function planIncludes(spec: ServerSpec): Promise<FileRepair | null> {
     .filter((_, each) => each !== index)
     .join('\n')
     .replace(/\n?$/, '\n');
-  const added = index < 0 ? Buffer.from(renderIncludes(spec, text)) : Buffer.from(`${lines[index]}\n`, 'latin1');
+  const hasDefaults = /^include = '.*understudy-defaults\.conf'/m.test(text);
+  const missing = hasDefaults ? "include = 'understudy.conf'\n" : CONFIG_INCLUDE_LINES;
+  const added = index < 0 ? missing : `${lines[index]}\n`;
   return {
     description: 'the inclusion of understudy.conf at the end of postgresql.conf',
     text,
     names: index < 0 ? DURABILITY_SETTINGS : expandIncludes(later),
-    apply: () => rewriteFileAtomically(path, Buffer.concat([Buffer.from(kept, 'latin1'), added])),
+    apply: () => rewriteFileAtomically(path, Buffer.from(kept + added, 'latin1')),
   };
-}
-
-function renderIncludes({ paths, settings }: ServerSpec, config: string): string {
-  const include = (name: string): string =>
-    `include = ${quoteConfigFileValue(paths.configFile === null ? name : join(paths.dataDirectory, name))}\n`;
-  if (/^include = '.*understudy-defaults\.conf'/m.test(config)) return include('understudy.conf');
-  return settings.adopted === null
-    ? CONFIG_INCLUDE_LINES
-    : include('understudy-defaults.conf') + include('understudy.conf');
 }
 
 function expandIncludes(names: readonly string[]): readonly string[] {

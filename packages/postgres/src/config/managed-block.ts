@@ -3,18 +3,15 @@
 
 const DEFAULT_NAME = 'Understudy';
 
-/** Returns `text` with `lines` as a marked block at its front or end, replacing any block of that name. Pure. */
+/** Returns `text` with `lines` as a marked block at its front, replacing any block of that name. Pure. */
 export function withManagedBlock(
   text: string,
-  position: 'front' | 'end',
   description: string,
   lines: readonly string[],
   name: string = DEFAULT_NAME,
 ): string {
-  const rest = withoutManagedBlock(text, name);
   const block = `# >>> ${name}: ${description}\n${lines.map(line => `${line}\n`).join('')}# <<< ${name}\n`;
-  if (position === 'front') return `${block}${rest}`;
-  return `${rest}${rest === '' || rest.endsWith('\n') ? '' : '\n'}${block}`;
+  return `${block}${withoutManagedBlock(text, name)}`;
 }
 
 /**

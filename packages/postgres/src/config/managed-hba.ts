@@ -10,35 +10,41 @@ import { AGENT_ROLE } from '../client/credentials.ts';
 import { withManagedBlock } from './managed-block.ts';
 import { rewriteFileAtomically } from './rewrite-file.ts';
 import { REPLICATION_ROLE } from './settings.ts';
-import { managedHbaLines } from './settings-files.ts';
 import type { ServerSpec } from './spec.ts';
 
-const BLOCK_COMMENT = 'its own roles; `understudy cluster release` takes these lines out';
+const BLOCK_COMMENT = 'its own roles';
 const IDENT_MAP = 'understudy';
 
 /**
  * Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect
- * only other roles. On a server that Understudy adopted rather than created, Understudy's rules also cover the
- * administrators' superuser role, because the existing file may not let that role log in through a router.
+ * only other roles.
  */
-export function withManagedHbaRules(
-  hba: string,
-  { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>,
-): string {
-  const isAdopted = settings.adopted !== null;
-  // A clone of an adopted server inherits that server's rules, so it needs the superuser rule too.
-  const needsSuperuserRule = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
+export function withManagedHbaRules(hba: string, { settings }: Pick<ServerSpec, 'settings'>): string {
   const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
   const rules = [
     // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files
-    // anyway. Adopted servers do not get this rule, because other users can reach their socket directories.
-    ...(isAdopted ? [] : [`local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`]),
-    ...managedHbaLines({
-      replicationAuth,
-      roles: [REPLICATION_ROLE, AGENT_ROLE, ROUTER_ROLE, ...(needsSuperuserRule ? [credentials.superuserRole] : [])],
-    }),
+    // anyway.
+    `local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`,
+    ...managedHbaLines(replicationAuth),
   ];
-  return withManagedBlock(hba, 'front', BLOCK_COMMENT, rules);
+  return withManagedBlock(hba, BLOCK_COMMENT, rules);
+}
+
+/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
+function managedHbaLines(replicationAuth: 'password' | 'certificate'): readonly string[] {
+  const otherRoles = [AGENT_ROLE, ROUTER_ROLE];
+  const allRoles = [REPLICATION_ROLE, ...otherRoles];
+  const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
+    `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
+  const local = `local  all  ${allRoles.join(',')}  scram-sha-256`;
+  if (replicationAuth === 'password') return [local, line('host', allRoles, 'all', 'scram-sha-256')];
+  return [
+    local,
+    line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
+    line('host', [REPLICATION_ROLE], 'all', 'reject'),
+    line('host', otherRoles, 'samehost', 'scram-sha-256'),
+    line('hostssl', otherRoles, 'all', 'scram-sha-256'),
+  ];
 }
 
 /**
@@ -46,18 +52,17 @@ export function withManagedHbaRules(
  * or reload.
  */
 export async function reconcileHbaRules(spec: ServerSpec): Promise<'changed' | 'same'> {
-  const { account, paths, settings } = spec;
-  // An agent that runs as root connects as root; see createPeerAuthSocket.
+  const { account, paths } = spec;
+  // An agent that runs as root connects as root.
   const osUsers = account === null ? [userInfo().username] : [account.name, 'root'];
   const identLines = osUsers.flatMap(user =>
     [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${user}  ${role}`),
   );
   const changed = [
     await updateFile(account, paths.hbaFile, text => withManagedHbaRules(text, spec)),
-    settings.adopted === null &&
-      (await updateFile(account, join(paths.dataDirectory, 'pg_ident.conf'), text =>
-        withManagedBlock(text, 'front', BLOCK_COMMENT, identLines),
-      )),
+    await updateFile(account, join(paths.dataDirectory, 'pg_ident.conf'), text =>
+      withManagedBlock(text, BLOCK_COMMENT, identLines),
+    ),
   ];
   return changed.includes(true) ? 'changed' : 'same';
 }

@@ -16,8 +16,6 @@ const EVERY_LOGIN = 'all,replication  all';
 export interface MemberTransport {
   /** True if the server has TLS with the cluster's certificate authority. */
   readonly hasMachineTls: boolean;
-  /** True if only root and the server's own account can reach the Unix socket. They can read the data files anyway. */
-  readonly hasPrivateSocket: boolean;
 }
 
 /** Returns the lines for a member. They match every TCP connection, so no later `host` line has an effect. */
@@ -30,12 +28,10 @@ export function renderMemberRules(rules: readonly AccessRule[], transport: Membe
       `hostssl  ${EVERY_LOGIN}  all  ${password} clientcert=verify-ca`,
       `host  ${EVERY_LOGIN}  all  reject`,
     ];
-  const socketLines = [
+  return [
+    // Only root and the server's own account can reach the Unix socket. They can read the data files anyway.
     ...rules.filter(({ method }) => method === 'cert').map(rule => `local  ${formatLogins(rule)}  trust`),
     `local  ${EVERY_LOGIN}  ${password}`,
-  ];
-  return [
-    ...(transport.hasPrivateSocket ? socketLines : []),
     ...rules
       .filter(rule => rejectsEverywhere(rule) || rule.method === 'md5' || rule.method === 'scram-sha-256')
       .map(rule => `host  ${formatLogins(rule)}  samehost  ${rule.method === 'reject' ? 'reject' : password}`),
@@ -79,7 +75,7 @@ export function withAccessBlock(hba: string, { version, text }: ClusterAccess, t
   const [, writtenVersion, digest] = BLOCK_HEADER.exec(hba) ?? [];
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
-  return withManagedBlock(hba, 'front', header, renderMemberRules(parseAccessRules(text), transport), BLOCK_NAME);
+  return withManagedBlock(hba, header, renderMemberRules(parseAccessRules(text), transport), BLOCK_NAME);
 }
 
 export function withoutAccessBlock(hba: string): string {

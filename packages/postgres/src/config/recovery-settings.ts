@@ -7,7 +7,6 @@ import { runCommand } from '@understudy/os';
 import { readdir, readFile } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import { readControlFile } from '../formats/control-file.ts';
-import { dataDirectoryAndConfigArgs } from '../formats/layout.ts';
 import { toServerVersionNum } from '../install/provider.ts';
 import { HOT_STANDBY_DEFAULTS, INHERITED_SETTINGS_FILE } from './settings.ts';
 import type { ServerSpec } from './spec.ts';
@@ -113,16 +112,10 @@ async function readConfiguredLimit(spec: ServerSpec, name: string): Promise<numb
     ),
   );
   const maySetLimit = new RegExp(`^\\s*(${name}|include(?!.*'(understudy|user\\.conf)))`, 'im');
-  if (settings.adopted === null && !texts.some(text => maySetLimit.test(text)))
-    return await readDefaultLimit(spec, settings.operatorSettings, name);
-  const { exitCode, stdout } = await runCommand(
-    account,
-    provider.postgres,
-    [...dataDirectoryAndConfigArgs(paths), '-C', name],
-    {
-      timeoutMs: TIMEOUT_MS,
-    },
-  );
+  if (!texts.some(text => maySetLimit.test(text))) return await readDefaultLimit(spec, settings.operatorSettings, name);
+  const { exitCode, stdout } = await runCommand(account, provider.postgres, ['-D', paths.dataDirectory, '-C', name], {
+    timeoutMs: TIMEOUT_MS,
+  });
   return exitCode === 0 && stdout.trim() !== '' ? Number(stdout.trim()) : null;
 }
 

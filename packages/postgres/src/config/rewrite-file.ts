@@ -1,7 +1,6 @@
-// Atomic replacement of a file that belongs to the user, such as the configuration of an adopted server.
+// Atomic replacement of a configuration file that the user may edit too.
 
 import { dirname } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
 import { exceedsPostgresRights, replaceFile } from '@understudy/os';
 import { realpath, stat } from '@understudy/os/fs';
 
@@ -12,15 +11,11 @@ import { realpath, stat } from '@understudy/os/fs';
 export async function rewriteFileAtomically(linkOrPath: string, text: string | Buffer): Promise<void> {
   // If the path is a symbolic link, keep the link and replace the file that it points to.
   const path = await realpath(linkOrPath);
-  await requireAccountDirectory(path);
+  // PostgreSQL's account can plant the link, so its target must not be written with root's rights.
+  if (await exceedsPostgresRights(dirname(path)))
+    throw Object.assign(new Error(`the directory of ${path} does not belong to PostgreSQL's account`), {
+      code: 'EACCES',
+    });
   const { uid, gid, mode } = await stat(path);
   await replaceFile(path, text, { mode: mode & 0o7777, owner: process.geteuid?.() === 0 ? { uid, gid } : null });
-}
-
-/** Throws `adoption-failed` if a path that PostgreSQL's account has named would be written with root's rights. */
-export async function requireAccountDirectory(path: string): Promise<void> {
-  if (await exceedsPostgresRights(dirname(path)))
-    throw new UnderstudyError('adoption-failed', {
-      why: `${path} must be edited, but its directory does not belong to PostgreSQL's account`,
-    });
 }

@@ -61,7 +61,7 @@ export async function installSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
 }
 
-/** Writes the settings that a cluster inherits from the server that it was copied or adopted from. */
+/** Writes the settings that a cluster inherits from the server that it was copied from. */
 export async function writeInheritedSettingsFile(
   account: OsAccount | null,
   dataDirectory: string,
@@ -114,8 +114,7 @@ export async function adaptCopiedSettingsFiles(
 
 /**
  * Creates postgresql.conf, pg_hba.conf and pg_ident.conf if they are missing, and ensures that postgresql.conf has the
- * include lines. The files are missing in a clone of an adopted server that keeps its configuration outside its data
- * directory.
+ * include lines. A base backup omits a file that is a symbolic link on its source.
  */
 export async function createMissingSettingsFiles(
   account: OsAccount | null,
@@ -164,25 +163,6 @@ export interface ManagedConfigInputs {
   readonly passfile: string;
 }
 
-/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
-export function managedHbaLines(options: {
-  readonly replicationAuth: 'password' | 'certificate';
-  readonly roles: readonly string[];
-}): readonly string[] {
-  const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
-    `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
-  const local = `local  all  ${options.roles.join(',')}  scram-sha-256`;
-  if (options.replicationAuth === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
-  const otherRoles = options.roles.filter(role => role !== REPLICATION_ROLE);
-  return [
-    local,
-    line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
-    line('host', [REPLICATION_ROLE], 'all', 'reject'),
-    line('host', otherRoles, 'samehost', 'scram-sha-256'),
-    line('hostssl', otherRoles, 'all', 'scram-sha-256'),
-  ];
-}
-
 /**
  * Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from
  * postgresql.auto.conf. The changes take effect at the next start or reload.
@@ -192,8 +172,7 @@ export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Pr
   // PostgreSQL logs a missing include_if_exists file at each reload in every process, and at each query of
   // pg_file_settings, which the agent runs every few seconds.
   const inheritedPath = join(dataDirectory, INHERITED_SETTINGS_FILE);
-  if (settings.adopted === null && !(await exists(inheritedPath)))
-    await replaceFileWithoutFsync(account, inheritedPath, '');
+  if (!(await exists(inheritedPath))) await replaceFileWithoutFsync(account, inheritedPath, '');
   await Promise.all([
     writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaultsConf(settings)),
     removeAutoConfOverrides(account, dataDirectory, major),

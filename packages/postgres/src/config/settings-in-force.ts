@@ -5,7 +5,7 @@ import { queryPrepared } from '../client/prepared.ts';
 import { parseAutoConf } from './auto-conf.ts';
 import { listUnsafeOptions } from './command-line.ts';
 import { readCurrentSettings, SERVER_WIDE_SOURCES_SQL } from './current-settings.ts';
-import { DURABILITY_SETTINGS, managedSettingNames, SAFE_COMMIT_LEVELS } from './settings.ts';
+import { managedSettingNames, SAFE_COMMIT_LEVELS } from './settings.ts';
 import { readManagedConfig } from './settings-files.ts';
 import { SETTINGS_SOURCES_SQL } from './settings-report.ts';
 import type { ServerSpec } from './spec.ts';
@@ -94,11 +94,7 @@ export async function findSettingDeviations(
     if (entry['setting'] !== value) return { description: `${name} is overridden${formatPlace(entry)}` };
     const row = inForce.find(each => each['name'] === name);
     if (!row || [row['reset_val'], `${row['reset_val']}${row['unit']}`].includes(value)) return [];
-    // An adopted server keeps its former command line until its first restart.
-    if (row['source'] === 'command line')
-      return spec.settings.adopted && !DURABILITY_SETTINGS.includes(name)
-        ? []
-        : { description: `${name} is set on the command line` };
+    if (row['source'] === 'command line') return { description: `${name} is set on the command line` };
     return row['context'] === 'postmaster' ? [] : { description: `${name} awaits a reload`, needsReload: true };
   });
   if (deviations.length === 0) cleanInputs.set(connection, inputs);

@@ -33,9 +33,7 @@ const SET_BY_AGENT_SQL = `(s.name IN ('unix_socket_directories', 'config_file', 
  * value after a restart. A setting that is no longer in any file reverts to its built-in default.
  *
  * Settings that the agent passes on the command line do not count as pending. PostgreSQL flags them at every reload
- * because they differ from the files, but a restart would not change them, since the agent passes them again. By
- * contrast, the command-line settings that an adopted server was originally started with do count, because the next
- * start drops them.
+ * because they differ from the files, but a restart would not change them, since the agent passes them again.
  */
 const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT ${SET_BY_AGENT_SQL} AS pending,
   coalesce(f.setting, CASE WHEN s.pending_restart OR s.source = 'command line' THEN s.boot_val ELSE s.setting END) AS configured

@@ -86,25 +86,6 @@ export interface ServerSettings {
    * members do not use TLS.
    */
   readonly tlsDirectory: string | null;
-  /**
-   * The settings that are kept from before Understudy adopted (took over) an existing server. Null if Understudy
-   * created the server.
-   */
-  readonly adopted: PreAdoptionSettings | null;
-}
-
-/**
- * Settings of an adopted server that Understudy's configuration must preserve, because existing clients depend on them.
- */
-export interface PreAdoptionSettings {
-  /** listen_addresses. */
-  readonly listenAddresses: string;
-  /** unix_socket_directories. */
-  readonly socketDirectories: readonly string[];
-  readonly maxWalSenders: number;
-  readonly maxReplicationSlots: number;
-  /** The settings from the command line and environment with which the server was started. */
-  readonly commandLineSettings?: PostgresSettings | undefined;
 }
 
 /**
@@ -113,9 +94,6 @@ export interface PreAdoptionSettings {
  * contact, which prevents a needless failover.
  */
 const MEMBER_STREAM_TIMEOUT = '2000ms';
-
-/** The minimum for max_replication_slots. */
-const MIN_REPLICATION_SLOTS = 32;
 
 export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   listenAddress: '127.0.0.1',
@@ -129,7 +107,6 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   walKeepMb: 128,
   applyDelayMs: 0,
   tlsDirectory: null,
-  adopted: null,
 };
 
 /**
@@ -225,26 +202,16 @@ export function sourceTlsConnectionOptions({ mode, rootCert, cert, key }: Source
 export const HOT_STANDBY_DEFAULTS = { max_connections: '200', max_wal_senders: '32' } as const;
 
 /**
- * The file with the settings of the server that the cluster was copied or adopted from. It is in the data directory, so
- * every clone and backup has it.
+ * The file with the settings of the server that the cluster was copied from. It is in the data directory, so every
+ * clone and backup has it.
  */
 export const INHERITED_SETTINGS_FILE = 'understudy-inherited.conf';
 
 /**
  * Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's
- * cluster-wide settings. For an adopted server, the file contains only the limit of WAL retention, the settings of that
- * server's former command line and the operator's settings.
+ * cluster-wide settings.
  */
 export function renderDefaultsConf(settings: ServerSettings): string {
-  if (settings.adopted !== null)
-    return renderConfFile(
-      '`postgres:` of the configuration of Understudy; written anew by it.',
-      Object.entries({
-        max_slot_wal_keep_size: `${settings.slotWalKeepMb}MB`,
-        ...settings.adopted.commandLineSettings,
-        ...settings.operatorSettings,
-      }),
-    );
   return renderConfFile(
     'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
     [
@@ -287,7 +254,7 @@ export function renderUnderstudyConf(
 ): string {
   const { upstream } = replication;
   const lines: [string, string][] = [
-    ['listen_addresses', settings.adopted?.listenAddresses ?? settings.listenAddress],
+    ['listen_addresses', settings.listenAddress],
     ['port', String(settings.port)],
     ['password_encryption', 'scram-sha-256'],
     ['lc_messages', 'C'],
@@ -299,11 +266,8 @@ export function renderUnderstudyConf(
     ['wal_level', settings.walLevel],
     ['wal_log_hints', 'on'],
     ['hot_standby', 'on'],
-    [
-      'max_wal_senders',
-      String(Math.max(Number(HOT_STANDBY_DEFAULTS.max_wal_senders), settings.adopted?.maxWalSenders ?? 0)),
-    ],
-    ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
+    ['max_wal_senders', HOT_STANDBY_DEFAULTS.max_wal_senders],
+    ['max_replication_slots', '32'],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
     ['wal_receiver_status_interval', '1s'],
     ['tcp_keepalives_idle', String(PEER_TIMES.idleMs / 1000)],

@@ -186,7 +186,7 @@ async function runStandbyUntilCaughtUp(
   await rm(join(staging, 'recovery.signal'), { force: true });
   await writeFileAtomically(account, join(staging, 'standby.signal'), '');
   const recoveryArgs = [
-    // An adopted server's postgresql.conf may set data_directory.
+    // The source's postgresql.conf may set data_directory.
     `data_directory=${staging}`,
     `restore_command=${repository.fetchWal}`,
     // Not `latest`: the repository may contain later timelines, from a copy that was restored and promoted elsewhere.
@@ -205,13 +205,7 @@ async function runStandbyUntilCaughtUp(
   const logOffset = await readLogSize(paths.logFile);
   await writePassfile(account, paths.passfileDirectory, applicationName, credentials.replication);
   try {
-    const postmaster = await spawnPostmaster(
-      provider,
-      account,
-      { ...paths, dataDirectory: staging, configFile: null },
-      [],
-      recoveryArgs,
-    );
+    const postmaster = await spawnPostmaster(provider, account, { ...paths, dataDirectory: staging }, recoveryArgs);
     if (
       await waitForCatchUp(postmaster, staging, applicationName, withSourceConnection, signal).finally(() =>
         shutDownPostmaster(postmaster),

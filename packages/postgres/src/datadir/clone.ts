@@ -67,7 +67,7 @@ export interface CloneResult {
  *   `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
  */
 export async function cloneServer(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
-  const { account, paths, settings } = spec;
+  const { account, settings } = spec;
   const populate = async (staging: string): Promise<CloneResult> => {
     await makePrivateDirectory(account, staging);
     const source = cloneSourceEndpoint(spec, options);
@@ -76,7 +76,7 @@ export async function cloneServer(spec: ServerSpec, options: CloneOptions): Prom
     const result = await receiveBaseBackup(spec, source, { ...options, retention }, staging).finally(retention.close);
     const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
     if (options.standbyOf) await adaptCopiedSettingsFiles(account, staging, replicationAuth);
-    else if (paths.configFile === null) await createMissingSettingsFiles(account, staging, replicationAuth);
+    else await createMissingSettingsFiles(account, staging, replicationAuth);
     await writeFileAtomically(account, join(staging, 'standby.signal'), '');
     await writeIsolatedServerSettings(spec, staging);
     return result;

@@ -4,7 +4,15 @@
 
 import { join } from 'node:path';
 import { endOfLastRecord, type Lsn, parseLsn } from '@understudy/core/cluster';
-import { monotonicMs, sleep, succeeds, trySignal, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
+import {
+  exists,
+  monotonicMs,
+  sleep,
+  succeeds,
+  trySignal,
+  waitWhileProgressing,
+  writeFileAtomically,
+} from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
@@ -146,6 +154,7 @@ export class ImportStandby {
     const { account, paths } = this.#spec;
     const pathOf = (name: string): string => join(paths.dataDirectory, name);
     const isPromoted = async (): Promise<boolean> =>
+      !(await exists(pathOf('standby.signal'))) &&
       (await readControlFile(paths.dataDirectory)).state === 'in-production';
     // The signal is repeated, because a postmaster that is still starting discards the request.
     while (!(await isPromoted()) && this.#postmaster !== null) {
@@ -191,7 +200,7 @@ export class ImportStandby {
     if (this.#logOffset === 0) this.#logOffset = await readLogSize(paths.logFile);
     this.#startedAtMs = monotonicMs();
     const args = settings.flatMap(setting => ['-c', setting]);
-    this.#postmaster = await spawnPostmaster(provider, account, paths, [], args);
+    this.#postmaster = await spawnPostmaster(provider, account, paths, args);
     void this.#postmaster.exited.then(() => (this.#postmaster = null));
   }
 

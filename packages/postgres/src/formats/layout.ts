@@ -1,5 +1,4 @@
-// Defines the layout of a member's directory, and chooses where a cluster's data is stored. An "adopted" server is an
-// existing PostgreSQL server that Understudy took over in place.
+// Defines the layout of a member's directory, and chooses where a cluster's data is stored.
 
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
@@ -7,10 +6,7 @@ import { canAccessDirectory, errnoOf, exists, type OsAccount } from '@understudy
 import { readFile } from '@understudy/os/fs';
 import type { PostgresProvider } from '../install/provider.ts';
 
-/**
- * The paths of one member's files. All are inside the member directory, so that renames between them are atomic. The
- * exceptions are an adopted server's data and configuration.
- */
+/** The paths of one member's files. All are inside the member directory, so that renames between them are atomic. */
 export interface MemberPaths {
   readonly memberDirectory: string;
   readonly dataDirectory: string;
@@ -19,37 +15,19 @@ export interface MemberPaths {
   readonly passfileDirectory: string;
   /** Holds diverged WAL (WAL that a former primary wrote and no other member received), saved for the operator. */
   readonly divergedDirectory: string;
-  /**
-   * The path of postgresql.conf if it is outside the data directory, as with an adopted Debian server. Otherwise null.
-   */
-  readonly configFile: string | null;
-  /** The path of pg_hba.conf, which may be outside the data directory. */
   readonly hbaFile: string;
 }
 
-/** The location of an adopted server's data and configuration. */
-export type AdoptedServerPaths = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
-
-/** Returns the paths of a member. `adoptedPaths` is null for a server that Understudy created. */
-export function memberPaths(memberDirectory: string, adoptedPaths: AdoptedServerPaths | null = null): MemberPaths {
-  const dataDirectory = adoptedPaths?.dataDirectory ?? join(memberDirectory, 'data');
+export function memberPaths(memberDirectory: string): MemberPaths {
+  const dataDirectory = join(memberDirectory, 'data');
   return {
     memberDirectory,
     dataDirectory,
-    configFile: adoptedPaths?.configFile ?? null,
-    hbaFile: adoptedPaths?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
+    hbaFile: join(dataDirectory, 'pg_hba.conf'),
     logFile: join(memberDirectory, 'postgres.log'),
     passfileDirectory: join(memberDirectory, 'pass'),
     divergedDirectory: join(memberDirectory, 'diverged'),
   };
-}
-
-/** Returns the arguments that point `postgres` to its data directory and configuration file. */
-export function dataDirectoryAndConfigArgs({
-  dataDirectory,
-  configFile,
-}: Omit<AdoptedServerPaths, 'hbaFile'>): readonly string[] {
-  return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
 }
 
 /**

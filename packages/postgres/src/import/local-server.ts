@@ -40,7 +40,7 @@ export async function withLocalServer<T>(
     password: credentials.superuser,
   };
   const args = [...SETTINGS, ...extraSettings].flatMap(setting => ['-c', setting]);
-  const postmaster = await spawnPostmaster(provider, account, paths, [], args);
+  const postmaster = await spawnPostmaster(provider, account, paths, args);
   const exit = new AbortController();
   void postmaster.exited.then(() => exit.abort());
   const workSignal = AbortSignal.any([signal, exit.signal]);

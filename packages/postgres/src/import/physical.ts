@@ -222,9 +222,11 @@ async function withHotStandby(
     await writeFileAtomically(account, join(host, 'hba'), 'local all all trust\n');
     await chownToAccount(account, host);
     await writeIsolatedServerSettings(copy, paths.dataDirectory);
-    const args = ['listen_addresses=', `hba_file=${host}/hba`, 'fsync=off'].flatMap(setting => ['-c', setting]);
+    const args = ['listen_addresses=', `unix_socket_directories=${host}`, `hba_file=${host}/hba`, 'fsync=off'].flatMap(
+      setting => ['-c', setting],
+    );
     args.push(...(await computeStartupArgs(copy, 'replica')));
-    const postmaster = await spawnPostmaster(provider, account, paths, [host], args);
+    const postmaster = await spawnPostmaster(provider, account, paths, args);
     let hasExited = false;
     void postmaster.exited.then(() => (hasExited = true));
     try {

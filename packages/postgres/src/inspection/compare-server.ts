@@ -1,4 +1,4 @@
-// Inspects a server that is to be copied or adopted, and the installation that is to run its data.
+// Inspects a server that is to be copied, and the installation that is to run its data.
 
 import type { PostgresSettings } from '@understudy/core/cluster';
 import type { ServerComparisonInputs } from '@understudy/core/import';

@@ -1,4 +1,4 @@
-// Creates Understudy's roles and database on a server that is being adopted.
+// Creates Understudy's roles and database on the physical copy of another server.
 
 import type { Connection } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';

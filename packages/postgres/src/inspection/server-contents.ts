@@ -1,4 +1,4 @@
-// Inspects what the databases of a server need from a PostgreSQL installation, before the server is copied or adopted.
+// Inspects what the databases of a server need from a PostgreSQL installation, before the server is copied.
 // Any role can read the catalogs that are used here, unless noted.
 
 import { join } from 'node:path';
@@ -39,7 +39,6 @@ const OBJECTS_SQL = `SELECT extname AS name FROM pg_extension ORDER BY 1;
     WHERE d.oid >= 16384 AND t.oid < 16384 AND tmplname <> 'thesaurus' AND dictinitoption IS NOT NULL ORDER BY 1;
   SELECT format('%s.%I', attrelid::regclass, attname) AS name FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attcompression = 'l' AND NOT attisdropped AND relkind IN ('r', 'm', 'p') AND relpersistence <> 't' ORDER BY 1;
-  SELECT oid::regclass::text AS name FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1;
   ${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= 16384`;
 
 /** Lists the tables that can hold compressed values, each with the condition for a row that has one made by lz4. */
@@ -109,7 +108,7 @@ async function inspectDatabase(
   let connectionError: string | null = null;
   let search: Lz4Search = { found: [], unreadable: [] };
   const options = { timeoutMs: searchesForLz4 ? SEARCH_TIMEOUT_MS : TIMEOUT_MS, ...(signal && { signal }) };
-  const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], unlogged, columnOptions] =
+  const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], columnOptions] =
     await withConnection(endpoint, options, async connection => {
       isConnected = true;
       const results = await connection.query(`${COLLATIONS_SQL}; ${OBJECTS_SQL}`);
@@ -138,7 +137,6 @@ async function inspectDatabase(
     })),
     lz4Objects: [...names(lz4Columns), ...search.found],
     unsearchedTables: search.unreadable,
-    unloggedTables: names(unlogged),
     automaticColumnOptions: names(columnOptions),
   };
 }

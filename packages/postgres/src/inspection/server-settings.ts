@@ -1,4 +1,4 @@
-// Reads the server-wide settings of a server that is to be copied or adopted, wherever they were made.
+// Reads the server-wide settings of a server that is to be copied, wherever they were made.
 
 import type { ServerSetting, ServerWideSettings } from '@understudy/core/import';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
@@ -21,7 +21,7 @@ const IGNORED_SETTINGS = new Set(['application_name', 'client_encoding', 'max_st
 
 interface ConfiguredValues {
   readonly commandLine: ReadonlyMap<string, string>;
-  readonly files: ReadonlyMap<string, { readonly value: string; readonly isAlterSystem: boolean }>;
+  readonly files: ReadonlyMap<string, string>;
 }
 
 /**
@@ -36,7 +36,7 @@ export async function readServerWideSettings(endpoint: Endpoint): Promise<Server
   );
   const configured = await withConnection(endpoint, options, readConfiguredValues);
   const settings = new Map<string, ServerSetting>();
-  for (const [name, { value }] of configured?.files ?? [])
+  for (const [name, value] of configured?.files ?? [])
     if (name.includes('.')) settings.set(name, { value, source: 'file' });
   for (const [name, value] of configured?.commandLine ?? [])
     if (name.includes('.')) settings.set(name, { value, source: 'command-line' });
@@ -49,19 +49,12 @@ export async function readServerWideSettings(endpoint: Endpoint): Promise<Server
     else
       settings.set(name, findConfiguredValue(configured, name) ?? { value: row['boot_val'] ?? '', source: 'default' });
   }
-  for (const [name, { value, source }] of settings) {
-    const inFile = source === 'command-line' ? configured?.files.get(name) : undefined;
-    // Patroni, for example, passes settings both ways.
-    if (inFile && [value, configured?.commandLine.get(name)].includes(inFile.value))
-      settings.set(name, { value, source: 'file' });
-    else if (inFile?.isAlterSystem) settings.set(name, { value, source, overridesAlterSystem: true });
-  }
   return Object.fromEntries(settings);
 }
 
 function findConfiguredValue({ commandLine, files }: ConfiguredValues, name: string): ServerSetting | null {
   if (commandLine.has(name)) return { value: commandLine.get(name)!, source: 'command-line' };
-  return files.has(name) ? { value: files.get(name)!.value, source: 'file' } : null;
+  return files.has(name) ? { value: files.get(name)!, source: 'file' } : null;
 }
 
 /** Returns null if the role is not a superuser. */
@@ -70,15 +63,10 @@ async function readConfiguredValues(connection: Connection): Promise<ConfiguredV
   if (role?.[0]?.['super'] !== 'on') return null;
   const [options, files = []] = await connection.query(
     `SELECT pg_catalog.pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
-    SELECT pg_catalog.lower(name) AS name, setting, sourcefile FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
+    SELECT pg_catalog.lower(name) AS name, setting FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
   );
   return {
     commandLine: parsePostmasterOptions(options?.[0]?.['text'] ?? ''),
-    files: new Map(
-      files.map(({ name, setting, sourcefile }) => [
-        name!,
-        { value: setting ?? '', isAlterSystem: sourcefile!.endsWith('postgresql.auto.conf') },
-      ]),
-    ),
+    files: new Map(files.map(({ name, setting }) => [name!, setting ?? ''])),
   };
 }

@@ -7,7 +7,6 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import {
-  filterAccessible,
   findProcess,
   isPidInUse,
   listServerProcesses,
@@ -18,7 +17,7 @@ import {
 } from '@understudy/os';
 import { readdir, realpath, rm } from '@understudy/os/fs';
 import { formatSocketDirectories, isSocketFile, socketDirectory, socketPath } from '../client/unix-socket.ts';
-import { dataDirectoryAndConfigArgs, type MemberPaths } from '../formats/layout.ts';
+import type { MemberPaths } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { openPostmasterLog } from './log-file.ts';
@@ -52,30 +51,23 @@ export async function waitForExit({ exited }: Postmaster): Promise<void> {
 
 /**
  * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster
- * runs in a separate OS session and outlives this process. It creates Unix sockets in the member directory and in
- * `extraSocketDirectories`. Throws `start-failed` if the program cannot be run.
+ * runs in a separate OS session and outlives this process. It creates its Unix socket in the member directory. Throws
+ * `start-failed` if the program cannot be run.
  */
 export async function spawnPostmaster(
   provider: PostgresProvider,
   account: OsAccount | null,
   paths: MemberPaths,
-  extraSocketDirectories: readonly string[],
   extraArgs: readonly string[],
 ): Promise<Postmaster> {
   await removeSocketAndLockFiles(paths.memberDirectory);
   const memberSocketDirectory = socketDirectory(paths.memberDirectory);
-  // A missing directory, such as one under /run after a reboot, would keep the server from starting.
-  const existingDirectories = await filterAccessible(
-    extraSocketDirectories.filter(directory => directory !== memberSocketDirectory),
-  );
-  const socketDirectories = formatSocketDirectories(
-    memberSocketDirectory === null ? existingDirectories : [memberSocketDirectory, ...existingDirectories],
-  );
+  const socketDirectories = formatSocketDirectories(memberSocketDirectory === null ? [] : [memberSocketDirectory]);
   const log = await openPostmasterLog(account, paths.logFile);
   try {
     const child = spawn(
       provider.postgres,
-      [...dataDirectoryAndConfigArgs(paths), '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
+      ['-D', paths.dataDirectory, '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
       {
         ...spawnOptionsForAccount(account),
         cwd: '/',

@@ -78,7 +78,6 @@ import { advanceSequences } from './sequences.ts';
 import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
-import { convertToUnmanagedServer, removeManagedFiles } from './unmanage.ts';
 import { promoteBySignal, UnqueryableReplicaTracker } from './unqueryable-replica.ts';
 
 export interface StopResult {
@@ -137,11 +136,7 @@ export class PostgresServer {
     this.#objectReconciler = new ManagedObjectReconciler(spec.credentials);
     this.#unqueryableReplica = new UnqueryableReplicaTracker(spec.paths, this.#logOffset, false);
     const { memberDirectory, dataDirectory } = spec.paths;
-    this.disk = new DiskProbe(
-      spec.settings.adopted === null ? memberDirectory : dataDirectory,
-      dataDirectory,
-      spec.account,
-    );
+    this.disk = new DiskProbe(memberDirectory, dataDirectory, spec.account);
   }
 
   get spec(): ServerSpec {
@@ -182,7 +177,7 @@ export class PostgresServer {
     const { credentials, paths, settings } = this.spec;
     const { fallbacks, ...agent } = superuserLoginWithFallbacks(credentials);
     const host = this.#tcpHost;
-    const socketDir = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
+    const socketDir = socketDirectory(paths.memberDirectory);
     if (socketDir === null) return { host, port: settings.port, ...agent, fallbacks };
     const tcpLogins = [agent, ...fallbacks].map(login => ({ ...login, host }));
     return {
@@ -225,13 +220,10 @@ export class PostgresServer {
     await this.#childrenKilled;
     const startupArgs = await prepareServerStart(this.spec, startRole);
     this.#logOffset = await readLogSize(paths.logFile);
-    const postmaster = await spawnPostmaster(
-      provider,
-      account,
-      paths,
-      this.spec.settings.adopted?.socketDirectories ?? [],
-      [...startupArgs, ...buildLogCollectorArgs(paths.logFile, this.spec.settings.logFormat)],
-    );
+    const postmaster = await spawnPostmaster(provider, account, paths, [
+      ...startupArgs,
+      ...buildLogCollectorArgs(paths.logFile, this.spec.settings.logFormat),
+    ]);
     this.#spawnedAtMs = monotonicMs();
     this.#attach(postmaster, startRole.role === 'replica' && startRole.upstream === null);
   }
@@ -541,25 +533,6 @@ export class PostgresServer {
   async readReplicationSettings(): Promise<ReplicationSettings> {
     await restoreManagedConfig(this.spec);
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
-  }
-
-  /**
-   * The first step of `understudy cluster release`: turns the running server's configuration into that of a plain
-   * server, without a restart. Throws `release-failed`.
-   */
-  async convertToUnmanaged(timeoutMs: number): Promise<void> {
-    await convertToUnmanagedServer(this.#spec, this.#asRunningServer(), timeoutMs);
-  }
-
-  /**
-   * The last step of `understudy cluster release`: removes Understudy's files and closes the agent's connections. The
-   * server keeps running, unmanaged.
-   */
-  async finishRelease(): Promise<void> {
-    await removeManagedFiles(this.#spec);
-    if (this.#postmaster) this.reload();
-    this.#connections.closeIdle();
-    this.#maintenanceConnections.closeIdle();
   }
 
   /** Makes the postmaster reload its configuration files and certificates. */

@@ -5,8 +5,7 @@ import { randomBytes } from 'node:crypto';
 import { basename, dirname, isAbsolute, join, sep } from 'node:path';
 import { chownToAccount, errnoOf, exceedsPostgresRights, makePrivateDirectory, type OsAccount } from '@understudy/os';
 import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from '@understudy/os/fs';
-import { resolveDataDirectory } from '../config/adoption-record.ts';
-import type { MemberPaths } from '../formats/layout.ts';
+import { type MemberPaths, memberPaths } from '../formats/layout.ts';
 
 /** A tablespace of a server. */
 export interface Tablespace {
@@ -97,7 +96,7 @@ async function listSiblingTablespaceLocations({
   const parent = dirname(memberDirectory);
   const names = (await readdir(parent).catch(() => [])).filter(name => name !== basename(memberDirectory));
   const found = await Promise.all(
-    names.map(async name => listLinkedTablespaces(await resolveDataDirectory(join(parent, name)))),
+    names.map(name => listLinkedTablespaces(memberPaths(join(parent, name)).dataDirectory)),
   );
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }

@@ -149,7 +149,7 @@ test('a replica whose password was revoked cannot stream, regardless of its sett
   expect(await isStreaming()).toBe(false);
 });
 
-test('PostgreSQL survives its agent; the next agent adopts it and detects its exit', async () => {
+test('PostgreSQL survives its agent; the next agent attaches to it and detects its exit', async () => {
   const n7 = await sandbox.member('n7');
   await initializeDataDirectory(n7.spec);
   const script = fileURLToPath(new URL('./postgres-orphan-agent.ts', import.meta.url));
@@ -178,7 +178,7 @@ test('PostgreSQL survives its agent; the next agent adopts it and detects its ex
   const [backend] = (await client.query('SELECT pg_backend_pid() AS pid')).rows as { pid: number }[];
   process.kill(backend?.pid ?? 0, 'SIGSTOP');
   process.kill(pid, 'SIGKILL');
-  await until('the exit of the adopted postmaster', async () => n7.exits.length === 1);
+  await until('the exit of the attached postmaster', async () => n7.exits.length === 1);
   expect(n7.exits).toEqual([{ pid, exitCode: null, signal: null }]);
   expect((await listServerProcesses(n7.spec.paths.dataDirectory)).map(info => info.pid)).toContain(backend?.pid);
   await n7.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });

@@ -1,20 +1,15 @@
 // The settings that a server is started with, and how errors in its configuration are found.
 
-import { appendFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
-  CREDENTIALS,
   createSandbox,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
-import { withConnection } from '../../src/client/connection.ts';
 import { readDefaultHotStandbyLimits } from '../../src/config/recovery-settings.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
-import { findConfigErrors } from '../../src/instance/adoption-inspection.ts';
 
 let sandbox: Sandbox;
 let primary: TestMember;
@@ -48,15 +43,4 @@ test('a replica with a lower limit starts although a transaction is prepared, al
   await replica.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await replica.server.waitUntilReady(60_000);
   expect(await sql(replica, 'SELECT gid FROM pg_prepared_xacts ORDER BY 1')).toEqual([{ gid: 'one' }, { gid: 'two' }]);
-});
-
-test('an invalid value of a setting that needs a restart is an error, and a valid one is not', async () => {
-  appendFileSync(
-    join(primary.spec.paths.dataDirectory, 'user.conf'),
-    "shared_buffers = '24MB'\nhuge_pages = 'perhaps'\n",
-  );
-  const endpoint = { host: '127.0.0.1', port: primary.spec.settings.port, password: CREDENTIALS.superuser };
-  expect(await withConnection(endpoint, { timeoutMs: 30_000 }, findConfigErrors)).toEqual([
-    expect.stringContaining('huge_pages'),
-  ]);
 });

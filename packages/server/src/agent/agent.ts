@@ -102,7 +102,6 @@ export interface AgentDependencies {
   readonly promotionMarker: PromotionMarker;
   readonly onEvent: (event: UnsavedEvent) => void;
   readonly onLeftCluster: () => void;
-  readonly onReleased: () => void;
 }
 
 function describeExitStatus({ signal, exitCode }: PostmasterExit): string {
@@ -231,10 +230,6 @@ export class Agent {
       emit,
       log,
       onLeftCluster: deps.onLeftCluster,
-      onReleased: () => {
-        this.#stopping = true;
-        deps.onReleased();
-      },
     });
   }
 

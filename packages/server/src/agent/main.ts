@@ -12,7 +12,6 @@ import {
 } from '@understudy/os';
 import { chmod } from '@understudy/os/fs';
 import { installTlsFiles } from '@understudy/postgres/client';
-import { readAdoptionRecord } from '@understudy/postgres/config';
 import { PostgresServer } from '@understudy/postgres/instance';
 import { saslprep } from '@understudy/wire';
 import { openChannel } from '../store/link.ts';
@@ -91,7 +90,7 @@ async function startAgent(
   const files = account ? supervisorFiles : ownFiles;
   const binaries = new InstalledBinaries(provider, files.findProvider, files.fingerprintBinaries);
   await binaries.refresh();
-  const spec = await prepareServerSpec(options, provider, null, await readAdoptionRecord(directory), files);
+  const spec = await prepareServerSpec(options, provider, null, files);
   const server: PostgresServer = new PostgresServer(spec, exit => agent.onPostmasterExit(exit));
   const agent = new Agent(options, {
     store,
@@ -101,7 +100,6 @@ async function startAgent(
     promotionMarker: new PromotionMarker(directory),
     onEvent: event => send({ kind: 'event', event }),
     onLeftCluster: () => send({ kind: 'left' }),
-    onReleased: () => send({ kind: 'released' }),
   });
   const { tlsDirectory } = spec.settings;
   if (tlsDirectory) watchCertificate(files, tlsDirectory, server);

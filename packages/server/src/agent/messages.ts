@@ -65,8 +65,6 @@ export type MessageFromAgent =
   | { readonly kind: 'event'; readonly event: UnsavedEvent }
   /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }
-  /** Understudy no longer manages the cluster. PostgreSQL keeps running, and the agent has finished. */
-  | { readonly kind: 'released' }
   /** PostgreSQL is still shutting down, and the agent's own timeout has not expired. */
   | { readonly kind: 'stopping' }
   | { readonly kind: 'stopped' }

@@ -4,24 +4,18 @@ import { join } from 'node:path';
 import { chownToAccount, exists, getSharedMemoryBytes, type OsAccount, restrictPermissions } from '@understudy/os';
 import { mkdir } from '@understudy/os/fs';
 import { installTlsFiles, tlsFilePaths } from '@understudy/postgres/client';
-import { type AdoptionRecord, DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
-import { getAdoptedServerPaths, getPreAdoptionSettings } from '@understudy/postgres/external';
+import { DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { type MachineFiles, openMachineFiles } from './machine-files.ts';
 import { readWalLimits } from './maintenance/wal-retention-check.ts';
 import type { AgentOptions } from './messages.ts';
 
-/**
- * Creates the member's directory, installs its certificate, and returns the fixed configuration of its server.
- * `adoption` describes an existing server that Understudy has taken over, and is null for a server that Understudy
- * created.
- */
+/** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. */
 export async function prepareServerSpec(
   options: AgentOptions,
   provider: PostgresProvider,
   account: OsAccount | null,
-  adoption: AdoptionRecord | null,
   files: MachineFiles = openMachineFiles(options),
 ): Promise<ServerSpec> {
   const { directory, port, host, applyDelayMs, postgres, credentials } = options;
@@ -35,7 +29,7 @@ export async function prepareServerSpec(
       // The files that were installed earlier keep working, and the next check logs the error.
       if (!(await exists(tlsFilePaths(tlsDirectory).key))) throw error;
     });
-  const paths = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
+  const paths = memberPaths(directory);
   await restrictPermissions(paths.dataDirectory, 0o750);
   const settings = {
     ...DEFAULT_SETTINGS,
@@ -47,7 +41,6 @@ export async function prepareServerSpec(
     applyDelayMs,
     tlsDirectory,
     operatorSettings: postgres,
-    adopted: adoption && getPreAdoptionSettings(adoption),
   };
   return { provider, account, paths, settings, credentials };
 }

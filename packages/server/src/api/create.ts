@@ -258,7 +258,6 @@ function toOperationRequest(member: string | null, query: PlanQueryParameters): 
     case 'rollback-upgrade':
     case 'pause':
     case 'resume':
-    case 'release':
     case 'shutdown':
       return { kind };
     default:

@@ -18,13 +18,7 @@ const BODY_LIMIT_BYTES = 16 * 1024;
  */
 export const DEFAULT_TIMEOUT_MS = { normal: 30_000, long: 600_000 } as const;
 
-const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
-  'add-replica',
-  'restart',
-  'upgrade',
-  'move',
-  'release',
-]);
+const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set(['add-replica', 'restart', 'upgrade', 'move']);
 
 /**
  * Defines one operation: its route, its OpenAPI summary, the schema of its body, and the conversion to an
@@ -89,7 +83,7 @@ function defineOperation<T extends { readonly timeoutMs?: number | undefined }>(
 
 /** Defines an operation that has no parameters besides the timeout. */
 function defineSimpleOperation(
-  kind: 'confirm-upgrade' | 'rollback-upgrade' | 'pause' | 'resume' | 'release' | 'shutdown',
+  kind: 'confirm-upgrade' | 'rollback-upgrade' | 'pause' | 'resume' | 'shutdown',
   summary: string,
 ): ApiOperation {
   return defineOperation(`post /${kind}`, summary, timeoutOnlyBody, () => ({ kind }));
@@ -199,7 +193,6 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineSimpleOperation('rollback-upgrade', 'Begin to go back to the data from before a major upgrade.'),
   defineSimpleOperation('pause', 'Take no automatic action.'),
   defineSimpleOperation('resume', 'Take automatic actions again.'),
-  defineSimpleOperation('release', 'Let all servers go on without Understudy, and end the services of the members.'),
   defineSimpleOperation('shutdown', 'Stop the cluster cleanly.'),
 ];
 

@@ -23,7 +23,6 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
   'confirm-upgrade',
   'rollback-upgrade',
   'move',
-  'release',
   'promote',
   'demote',
   'shutdown',

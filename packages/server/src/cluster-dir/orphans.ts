@@ -11,7 +11,6 @@ import {
   sleep,
 } from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
-import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { findListeningPostmasterPid } from '@understudy/postgres/instance';
 import { isProcessAlive } from './lock.ts';
@@ -30,7 +29,7 @@ export async function stopOrphanedServers(directory: string, timeoutMs = 30_000)
 /** Throws `server-still-running` if a server of this cluster listens, whatever the process list says. */
 export async function requireServersStopped(directory: string): Promise<void> {
   for (const member of await listMemberDirectories(directory))
-    for (const path of await listDataDirectories(member)) {
+    for (const path of listDataDirectories(member)) {
       const pid = await findListeningPostmasterPid(path);
       if (pid !== null) throw new UnderstudyError('server-still-running', { path, pid });
     }
@@ -43,9 +42,9 @@ async function listMemberDirectories(directory: string): Promise<readonly string
 }
 
 /** Includes the staging directory, in which an unfinished import (`up --from … --follow`) runs its server. */
-async function listDataDirectories(memberDirectory: string): Promise<readonly string[]> {
-  const dataDirectory = await resolveDataDirectory(memberDirectory);
-  return [dataDirectory, stagingDirectoryPath({ ...memberPaths(memberDirectory), dataDirectory })];
+function listDataDirectories(memberDirectory: string): readonly string[] {
+  const paths = memberPaths(memberDirectory);
+  return [paths.dataDirectory, stagingDirectoryPath(paths)];
 }
 
 /** Like `stopOrphanedServers`, but only for the members in the given directories. */
@@ -55,7 +54,7 @@ export async function stopServersInDirectories(
 ): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
-    const processes = (await Promise.all((await listDataDirectories(directory)).map(listServerProcesses))).flat();
+    const processes = (await Promise.all(listDataDirectories(directory).map(listServerProcesses))).flat();
     const pids = new Set(processes.map(p => p.pid));
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
@@ -73,9 +72,7 @@ export async function waitForStoppingServers(directory: string, timeoutMs: numbe
   const { members } = clusterPaths(directory);
   const postmasters: number[] = [];
   for (const id of (await isAccessible(members)) ? await readdir(members) : []) {
-    const file = await resolveDataDirectory(join(members, id))
-      .then(readPostmasterPidFile)
-      .catch(() => null);
+    const file = await readPostmasterPidFile(memberPaths(join(members, id)).dataDirectory).catch(() => null);
     if (file?.status === 'stopping' && isProcessAlive(file.pid)) postmasters.push(file.pid);
   }
   await waitForExits(postmasters, timeoutMs);

@@ -21,8 +21,6 @@ export interface ClusterPaths {
   readonly stateCopy: string;
   readonly viewCopy: string;
   readonly secrets: string;
-  /** Exists if the cluster was built around a server that the user already ran (`understudy cluster adopt`). */
-  readonly adoptedServerFile: string;
   readonly events: string;
   /** Counts the cluster's writes to its archive, so that a copy or an older snapshot is recognized. */
   readonly archiveSequence: string;
@@ -72,7 +70,6 @@ export function clusterPaths(root: string): ClusterPaths {
     stateCopy: join(root, 'state-copy.json'),
     viewCopy: join(root, 'view-copy.json'),
     secrets: join(root, 'secrets.json'),
-    adoptedServerFile: join(root, 'adopted-server.json'),
     events: join(root, 'events.jsonl'),
     archiveSequence: join(root, 'archive-sequence'),
     run: join(root, 'run'),

@@ -91,8 +91,8 @@ function listWrongPermissions({ directory, components }: MachineConfig): { path:
 }
 
 /**
- * Gives away what root has left in a data directory, as an adoption does. A directory goes after its content, so that
- * root never works in one that the account can change.
+ * Gives away what root has left in a data directory. A directory goes after its content, so that root never works in
+ * one that the account can change.
  */
 function giveTree(path: string, account: OsAccount): void {
   const stats = lstatSync(path);

@@ -4,7 +4,6 @@
 import { errnoOf, findProcess, trySignal } from '@understudy/os';
 import { readFile, readFileSync, watch } from '@understudy/os/fs';
 import type { StatusDocument } from '../api/types.ts';
-import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { readLockHolderPid } from '../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { flushLogs } from '../log/background-writer.ts';
@@ -13,14 +12,10 @@ import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 /** The file system's notifications are faster, but they are not available everywhere. */
 const POLL_INTERVAL_MS = 5000;
 
-/**
- * Resolves when the directory is gone or belongs to a new cluster. Never resolves after `signal` is aborted, or for a
- * cluster around an adopted server, whose data is elsewhere.
- */
+/** Resolves when the directory is gone or belongs to a new cluster. Never resolves after `signal` is aborted. */
 export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): Promise<void> {
   const parseCreationTime = (text: string): unknown => (JSON.parse(text) as { createdAtMs?: number }).createdAtMs;
   return new Promise(resolve => {
-    if (readAdoptedServerFile(paths) !== null) return;
     const createdAtMs = parseCreationTime(readFileSync(paths.marker, 'utf8'));
     // One missing file or a read error must not end a cluster, so both the marker and the lock must be lost.
     const hasLostMarker = async (): Promise<boolean> => {

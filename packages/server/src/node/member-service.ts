@@ -64,7 +64,7 @@ export interface MemberResources extends PostgresInstallation {
   readonly readConfig: () => Promise<ServiceSettings>;
 }
 
-/** Joins the cluster, and runs the member until it is stopped, removed or released. Throws UnderstudyError. */
+/** Joins the cluster, and runs the member until it is stopped or removed. Throws UnderstudyError. */
 export async function superviseMember(
   configured: ServiceSettings,
   context: ServiceContext,
@@ -117,8 +117,6 @@ export async function superviseMember(
       sinceLeadershipProofMs: roleCheck.msSinceProven('primary'),
     }),
     beforeStop: async () => {
-      if (supervisor.isReleased)
-        return info('The cluster was released: PostgreSQL keeps running, and this service exits.');
       info('Stopping…');
       await supervisor.operator.reads
         .drain(name, settings.failover.drainTimeoutMs)

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
-import { readAdoptionRecord } from '@understudy/postgres/config';
 import {
   createDirectoryMarker,
   ensureTraversableDirectory,
@@ -84,8 +83,6 @@ export async function runMemberService(
       // The cluster may have been created without the import that this member had begun.
       if (await isAccessible(paths.copyMarker)) await abandonImport(paths, message => context.log.warn(message));
       await rm(paths.copyMarker, { force: true });
-      if (store.current.state.released?.done.includes(config.name))
-        throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
       await superviseMember(config, context, {
         paths,
         secrets: await MachineSecrets.open(config.secretsPath, store, readSecretGenerations),
@@ -130,24 +127,16 @@ async function connectToStore(
   }
 }
 
-/**
- * Throws `port-taken` if the member has no data yet and its port is in use. A member without data would clone the
- * primary, whereas the user may have intended to adopt the server that already runs on that port.
- */
+/** Throws `port-taken` if the member has no data yet and its port is in use, so that it makes no copy in vain. */
 async function requireFreePortIfNoData(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,
 ): Promise<void> {
   const directory = memberDirectory(paths, name);
-  if (
-    (await isAccessible(join(directory, 'data'))) ||
-    (await readAdoptionRecord(directory)) !== null ||
-    (await isPortFree(host, port).catch(() => true))
-  )
-    return;
+  if ((await isAccessible(join(directory, 'data'))) || (await isPortFree(host, port).catch(() => true))) return;
   throw new UnderstudyError('port-taken', {
     port,
     host,
-    flag: '`memberPort`; `understudy cluster adopt` takes over a PostgreSQL that runs there',
+    flag: '`memberPort`',
   });
 }

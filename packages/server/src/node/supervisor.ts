@@ -22,7 +22,6 @@ import { killLeftoverServer } from '@understudy/postgres/instance';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
-import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
 import { memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -67,12 +66,6 @@ const HEALTH_POLL_MS = 5;
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
 
-/** During `understudy cluster release`, the longest wait for the other members to stop managing their servers. */
-const RELEASE_WAIT_MS = 60_000;
-const RELEASE_POLL_MS = 50;
-/** How long the API stays up after that wait, so that it can respond to the release request. */
-const STOP_DELAY_AFTER_RELEASE_MS = 1000;
-
 /** The delay before a failed swap of restored data is tried again. */
 const SWAP_RETRY_MS = 5000;
 
@@ -109,7 +102,6 @@ export class Supervisor {
   readonly whenStopped: Promise<number>;
   readonly operator: OperationRunner;
   readonly #options: SupervisorOptions;
-  readonly #adoptedServer: AdoptedServer | null;
   readonly #view: ClusterView;
   readonly #members = new Map<MemberId, MemberProcess>();
   /** Members whose directory is being removed or changed. Their agents must not start until that is complete. */
@@ -142,7 +134,6 @@ export class Supervisor {
     this.#options = options;
     this.#configured = given;
     this.#archiveSettings = settings;
-    this.#adoptedServer = readAdoptedServerFile(paths);
     this.#view = new ClusterView(store, settings);
     this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
     this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
@@ -318,11 +309,6 @@ export class Supervisor {
     return [...members, ...remoteRouters.software];
   }
 
-  /** True once `understudy cluster release` has handed a server on this machine back to the user. */
-  get isReleased(): boolean {
-    return this.#options.store.current.state.released?.done.some(id => this.#isLocal(id)) ?? false;
-  }
-
   /** Tells the agents that no router has an open transaction on the primary, for this switchover or restart. */
   notifyDrained(operationId: string): void {
     for (const member of this.#members.values()) member.notifyDrained(operationId);
@@ -424,26 +410,8 @@ export class Supervisor {
     }
   }
 
-  /** Stops once all members are released, so that this API can still respond to the release request. */
-  async #stopAfterRelease(): Promise<void> {
-    const isComplete = ({ members, released }: ClusterState): boolean =>
-      Object.keys(members).every(id => released?.done.includes(id));
-    const deadlineAtMs = monotonicMs() + RELEASE_WAIT_MS;
-    while (!this.#stopping && monotonicMs() < deadlineAtMs && !isComplete(this.#options.store.current.state))
-      await sleep(RELEASE_POLL_MS);
-    setTimeout(() => void this.stop(), STOP_DELAY_AFTER_RELEASE_MS).unref();
-  }
-
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#options;
-    if (this.isReleased) {
-      // A released server must keep running, so only the agents are killed.
-      await Promise.all([
-        ...[...this.#members.values()].map(member => member.killAgentOnly()),
-        ...this.#pendingWork.values(),
-      ]);
-      return;
-    }
     const primary = store.current.state.rule?.primary;
     const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
     // First stop the agents from making failover decisions. Otherwise they would start a failover if the primary is
@@ -525,7 +493,6 @@ export class Supervisor {
         spec,
         store,
         logDirectory: paths.log,
-        inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
         agent: {
           ...agentOptions(spec, this.#options.provider),
           failover: this.#options.settings.failover,
@@ -533,7 +500,6 @@ export class Supervisor {
         },
         onEvent: event => this.#emit(event),
         onReport: report => this.#view.recordReport(report),
-        onReleased: () => void this.#stopAfterRelease(),
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
     );
@@ -608,13 +574,16 @@ export class Supervisor {
 
   async #startRouter(): Promise<void> {
     const { store, paths, secrets, ports, settings } = this.#options;
-    // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer` authentication
-    // on Unix sockets, which would reject the connections that the router opens for its clients.
-    const membersDirectory = this.#adoptedServer === null ? paths.members : null;
     this.#router = await RouterService.start({
       source: {
         store,
-        topology: { kind: 'store', store, failover: settings.failover, viewTtlMs: null, membersDirectory },
+        topology: {
+          kind: 'store',
+          store,
+          failover: settings.failover,
+          viewTtlMs: null,
+          membersDirectory: paths.members,
+        },
         // A cluster that only this machine can reach is usually for development or tests.
         serverHosts: isLoopback(settings.host) ? null : ['localhost'],
         logDirectory: paths.log,

@@ -4,7 +4,6 @@ import { formatSourceHosts, standbyClusterSlotName, UnderstudyError } from '@und
 import { createDemotedClusterState, describeDemotion, requireDemotable } from '@understudy/core/failover';
 import { readLastCheckpointPosition } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
-import { requireNoManagedAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -28,7 +27,6 @@ export async function demoteStoppedCluster(
   const paths = clusterPaths(directory);
   const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
-  await requireNoManagedAdoptedServer(paths, 'standby demote');
   const lock = await lockDirectory(paths.lock);
   try {
     const store = await EmbeddedStore.open(paths.state);

@@ -37,7 +37,6 @@ import type {
 } from '../api/facade.ts';
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
-import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
@@ -55,7 +54,6 @@ import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
 import { ReadAdmission } from './read-admission.ts';
-import { stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
 import {
   addReplica,
   type MemberPlacement,
@@ -113,7 +111,6 @@ export class OperationRunner implements ClusterFacade {
   readonly activity: ClusterActivity;
   readonly extensions: ExtensionsController;
   readonly testing: TestActionRunner;
-  readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
   readonly #context: OperationContext;
@@ -126,7 +123,6 @@ export class OperationRunner implements ClusterFacade {
   constructor(deps: OperationRunnerDeps) {
     this.#deps = deps;
     this.#paths = clusterPaths(deps.directory);
-    this.#adoptedServer = readAdoptedServerFile(this.#paths);
     this.#statusSampler = new StatusSampler(deps.status);
     this.#context = new OperationContext(deps, () => ({
       ...this.checkInputs,
@@ -140,8 +136,7 @@ export class OperationRunner implements ClusterFacade {
     this.access = new ClusterAccessController(this.#context, {
       software: deps.software,
       superuserRole: () => deps.secrets().superuserRole,
-      canRoutersLogInWithoutPassword:
-        deps.machineTls !== null || (deps.memberPlacement.where === 'here' && this.#adoptedServer === null),
+      canRoutersLogInWithoutPassword: deps.machineTls !== null || deps.memberPlacement.where === 'here',
     });
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
@@ -178,7 +173,7 @@ export class OperationRunner implements ClusterFacade {
       urls: this.#urls,
       facade: this,
       major: () => deps.major,
-      isLocal: deps.memberPlacement.where === 'here' && this.#adoptedServer === null,
+      isLocal: deps.memberPlacement.where === 'here',
     });
     this.tour = new Tour(this, deps.memberPlacement.where);
   }
@@ -190,7 +185,6 @@ export class OperationRunner implements ClusterFacade {
       reports: this.#context.reports,
       newMemberLocation: this.#deps.memberPlacement.where,
       localMember: this.#deps.localMember,
-      adoptedServer: this.#adoptedServer,
       isRestartRunning: this.#rollingRestart.isRunning,
     };
   }
@@ -264,7 +258,10 @@ export class OperationRunner implements ClusterFacade {
         );
         return this.#context.buildResult('The cluster is paused: automatic failover and repairs are off.');
       case 'resume':
-        await this.#context.updateState(withoutPause, 'An operator turned automatic failover and repairs on again.');
+        await this.#context.updateState(
+          state => ({ ...state, paused: null }),
+          'An operator turned automatic failover and repairs on again.',
+        );
         return this.#context.buildResult('Automatic failover and repairs are on again.');
       case 'add-replica':
         return addReplica(
@@ -292,10 +289,6 @@ export class OperationRunner implements ClusterFacade {
         return this.#context.buildResult('The request is stored. `majorUpgrade` in the status shows its progress.');
       case 'move':
         return moveMember(this.#context, this.#primaryChanger, request, timeoutMs);
-      case 'release':
-        return this.#adoptedServer
-          ? stopManagingAdoptedServer(this.#context, this.#paths, this.#adoptedServer, timeoutMs)
-          : stopManagingAllMembers(this.#context, timeoutMs);
       case 'promote':
         return promoteStandbyCluster(this.#context, request, timeoutMs);
       case 'demote': {
@@ -374,12 +367,4 @@ export class OperationRunner implements ClusterFacade {
   get #walMemberDirectory(): string {
     return memberDirectory(this.#paths, this.#deps.localMember ?? this.state().rule!.primary);
   }
-}
-
-/**
- * Returns the state with the pause lifted. Also cancels a pending `understudy cluster release`, unless some member has
- * already become an unmanaged server.
- */
-function withoutPause(state: ClusterState): ClusterState {
-  return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

@@ -23,7 +23,6 @@ import {
   requireDemotable,
   requireSafeDemotion,
 } from '@understudy/core/failover';
-import { readAdoptionRecord } from '@understudy/postgres/config';
 import { findLostChange, findLostCommit } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { OperationResult } from '../api/facade.ts';
@@ -97,7 +96,7 @@ export async function checkDemotion(
   }: { readonly directory: string; readonly major: number; readonly acceptDataLoss: boolean },
 ): Promise<DemotionRecord> {
   const forkLsn = findDemotionFork(own, source);
-  const { dataDirectory } = (await readAdoptionRecord(directory)) ?? memberPaths(directory);
+  const { dataDirectory } = memberPaths(directory);
   const lostChange =
     forkLsn === null || acceptDataLoss ? null : await findLostChange(dataDirectory, major, own, forkLsn);
   return requireSafeDemotion(own, forkLsn, lostChange, acceptDataLoss);
@@ -113,7 +112,7 @@ export async function requireNoWriteDuringDemotion(
   major: number,
 ): Promise<void> {
   if (forkLsn === null || isLossAccepted) return;
-  const { dataDirectory } = (await readAdoptionRecord(directory)) ?? memberPaths(directory);
+  const { dataDirectory } = memberPaths(directory);
   const own = walPositionFromJson(ownWal);
   const lsn = await findLostCommit(dataDirectory, major, own, parseLsn(forkLsn)).catch(() => null);
   if (lsn !== null)

@@ -9,7 +9,7 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { buildServerDefaults } from './server-defaults.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
-export type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'machineTls' | 'application'>;
+type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'machineTls' | 'application'>;
 
 interface MachineResources {
   readonly paths: ClusterPaths;

@@ -115,17 +115,15 @@ interface ArchiverResources {
 /**
  * Returns the servers that the archiver may read from: the primary and the streaming replicas. A newly promoted primary
  * is included only once enough synchronous standbys have flushed its promotion point (`rule.established`). Delayed
- * replicas are excluded, so that no base backup is taken from them. After `understudy cluster release`, no server is
- * returned.
+ * replicas are excluded, so that no base backup is taken from them.
  *
  * `localMember` is this machine's member, or null if all members run on this machine.
  */
 export function selectServersToArchiveFrom(
-  { rule, members, released }: ClusterState,
+  { rule, members }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
   localMember: MemberId | null,
 ): ArchiverTopology {
-  if (released) return { primary: null, replicas: [] };
   const toServer = ({ id, host, port }: MemberSpec): ClusterServerAddress => ({
     id,
     host,

@@ -3,8 +3,6 @@
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
-import { readAdoptionRecord } from '@understudy/postgres/config';
-import { getAdoptedServerPaths } from '@understudy/postgres/external';
 import { memberPaths } from '@understudy/postgres/formats';
 import { toServerVersionNum } from '@understudy/postgres/install';
 import { findPostmaster } from '@understudy/postgres/instance';
@@ -22,8 +20,7 @@ export async function requireSafeBinaries(
   const entries = await readdir(paths.members, { withFileTypes: true });
   const directories = entries.filter(entry => !entry.isFile()).map(({ name }) => memberDirectory(paths, name));
   for (const directory of directories) {
-    const adoption = await readAdoptionRecord(directory);
-    const { dataDirectory } = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
+    const { dataDirectory } = memberPaths(directory);
     // One member's unreadable directory must not keep the others from starting.
     if (await findPostmaster(dataDirectory).catch(() => null)) return;
   }

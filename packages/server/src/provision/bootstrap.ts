@@ -118,7 +118,7 @@ async function restoreData(
   const prepareSpec = async (): Promise<ServerSpec> => {
     // Data left by an earlier attempt may be that of another moment. No cluster has used it, so it is safe to remove.
     if ((await findResumableCopy(paths)) === null) await removeMemberDirectory(agent.directory);
-    return await prepareServerSpec(agent, provider, account, null);
+    return await prepareServerSpec(agent, provider, account);
   };
   const progress: ProgressListener = ({ state, message }) => {
     if (state !== 'progress') onProgress(message.replace(/\.$/, ''));

@@ -4,7 +4,6 @@
 import type { ClusterState, MemberSpec, Settings } from '@understudy/core/cluster';
 import { listServerProcesses } from '@understudy/os';
 import { memberPaths } from '@understudy/postgres/formats';
-import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { choosePort, isPortFree } from '../cluster-dir/ports.ts';
@@ -77,13 +76,12 @@ export async function claimMemberPort(
   return port;
 }
 
-/** An adopted server has clients of its own. A server that has outlived its supervisor holds the port itself. */
+/** A server that has outlived its supervisor holds the port itself. */
 async function canKeepPort(
   { id, host, port }: MemberSpec,
   paths: ClusterPaths,
   foreignPorts: ReadonlySet<number>,
 ): Promise<boolean> {
-  if (readAdoptedServerFile(paths)?.member === id) return true;
   if (!foreignPorts.has(port) && (await isPortFree(host, port).catch(() => true))) return true;
   return (await listServerProcesses(memberPaths(memberDirectory(paths, id)).dataDirectory)).length > 0;
 }

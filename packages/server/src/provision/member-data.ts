@@ -2,7 +2,7 @@
 
 import { isAccessible, type OsAccount, syncDirectory } from '@understudy/os';
 import { rename, rm } from '@understudy/os/fs';
-import { copySettingsFiles, resolveDataDirectory } from '@understudy/postgres/config';
+import { copySettingsFiles } from '@understudy/postgres/config';
 import { saveWalLocation, transferWalLocation } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
 import { fenceServer, moveTablespacesAside } from '@understudy/postgres/instance';
@@ -46,9 +46,9 @@ export async function swapInMemberData(
  * once the clone is verified (see agent/actions/repair.ts).
  */
 export async function setMemberDataAside(memberDirectory: string, isOnlyMemberOnHost: boolean): Promise<void> {
-  const dataDirectory = await resolveDataDirectory(memberDirectory);
+  const paths = memberPaths(memberDirectory);
+  const { dataDirectory } = paths;
   if (!(await isAccessible(dataDirectory))) return;
-  const paths = { ...memberPaths(memberDirectory), dataDirectory };
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   await saveWalLocation(paths);
   await rm(`${dataDirectory}.replaced`, { recursive: true, force: true });

@@ -12,7 +12,6 @@ import type { PostgresProvider } from '@understudy/postgres/install';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
-import { requireAdoptedServerStartable } from '../cluster-dir/adopted-server.ts';
 import {
   ensureTraversableDirectory,
   hasClusterData,
@@ -109,7 +108,6 @@ export async function prepareNewOrExistingCluster(
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin === null && !existsSync(paths.state)) requireNoUnfinishedCopy(paths, loadedSettings.settings);
   const content = await inspectClusterDirectory(paths);
-  await requireAdoptedServerStartable(paths);
   const isNew = content.kind === 'new';
   const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;

@@ -7,8 +7,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { beginRestoredTerm, requireRestorableByMember } from '@understudy/core/failover';
 import { syncDirectory } from '@understudy/os';
 import { readdirSync, rename, rm } from '@understudy/os/fs';
-import { isAdopted } from '@understudy/postgres/config';
-import { clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { memberDirectory } from '../cluster-dir/paths.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
@@ -19,12 +18,7 @@ const MAX_ATTEMPTS = 20;
 
 /** Throws `restore-refused`, `cluster-paused` or `store-unreachable` unless this member may restore its cluster now. */
 export async function requireMemberCanRestore(config: ServiceSettings): Promise<void> {
-  const { name, settings } = config;
-  if (await isAdopted(memberDirectory(clusterPaths(settings.data), name)))
-    throw new UnderstudyError('restore-refused', {
-      why: `${name} is an adopted server, whose files are not Understudy's. Switch over to a member that Understudy created, and run the command there`,
-    });
-  await withStore(config, async store => requireRestorableByMember((await store.read()).state, name));
+  await withStore(config, async store => requireRestorableByMember((await store.read()).state, config.name));
 }
 
 /**

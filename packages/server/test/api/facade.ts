@@ -105,7 +105,7 @@ export class FakeClusterFacade implements ClusterFacade {
 
   async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
     const reports = new Map(healthyReports().map(report => [report.id, { ...report, startedAtMs: 1 }]));
-    const local = { newMemberLocation: this.newMemberLocation, adoptedServer: null, isRestartRunning: false };
+    const local = { newMemberLocation: this.newMemberLocation, isRestartRunning: false };
     return { ...checkOperation({ state: this.state(), reports, ...local }, request), warnings: this.warnings };
   }
 

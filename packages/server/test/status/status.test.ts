@@ -102,7 +102,6 @@ function statusOf({
       state,
       reports: new Map([...latest].filter(([id]) => (ages[id] ?? 0) <= 2000)),
       newMemberLocation: 'elsewhere',
-      adoptedServer: null,
       isRestartRunning: false,
     },
     agentPids: new Map([['n1', 77]]),

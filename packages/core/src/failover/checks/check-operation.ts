@@ -4,7 +4,7 @@
 import { formatSourceHosts, isStoppedForUpgrade, UnderstudyError } from '../../cluster/index.ts';
 import { describeUpgradeRequest, requestUpgradeStep } from '../operations/major-upgrade.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
-import { planAddReplica, planMove, planRebuildReplica, planRelease, planRemoveReplica } from './member-checks.ts';
+import { planAddReplica, planMove, planRebuildReplica, planRemoveReplica } from './member-checks.ts';
 import type { OperationInputs, OperationPlan, OperationRequest } from './operation.ts';
 import { planFailover, planRestart, planSwitchover } from './primary-checks.ts';
 import { planDemotion, planPromotion } from './standby-checks.ts';
@@ -54,8 +54,6 @@ export function checkOperation(inputs: OperationInputs, request: OperationReques
       return planRebuildReplica(inputs, request.id);
     case 'move':
       return planMove(inputs, request);
-    case 'release':
-      return planRelease(inputs);
     case 'promote':
       return planPromotion(inputs, request);
     case 'demote':

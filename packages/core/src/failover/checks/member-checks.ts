@@ -1,19 +1,11 @@
 // Checks and describes the operations that change which servers belong to the cluster: adding, removing, rebuilding and
-// moving a member, and releasing all members.
+// and moving a member.
 
 import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '../../cluster/index.ts';
 import { isElectionInProgress } from '../model/view-queries.ts';
 import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
-import { findAdoptedServerReleaseBlocker, findReleaseCommandBlocker } from '../operations/release.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
-import {
-  type OperationInputs,
-  type OperationPlan,
-  type OperationRequest,
-  requireMember,
-  requireNoAdoptedServer,
-  requireNoPendingRequest,
-} from './operation.ts';
+import { type OperationInputs, type OperationPlan, type OperationRequest, requireMember } from './operation.ts';
 import { planSwitchover } from './primary-checks.ts';
 
 /** Throws `member-elsewhere`, `unknown-member` or `too-many-members`. */
@@ -42,11 +34,10 @@ export function planAddReplica(
   };
 }
 
-/** Throws `unknown-member`, `adopted-server` or `remove-primary`. */
+/** Throws `unknown-member` or `remove-primary`. */
 export function planRemoveReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
   const { state } = inputs;
   requireMember(state, id);
-  if (id === inputs.adoptedServer?.member) requireNoAdoptedServer(inputs, 'replica remove');
   // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member
   // that replicates from the other cluster. The standby leader can be removed, because another member takes over its
   // role and it then leaves like any replica.
@@ -73,14 +64,12 @@ function describeWritesWithout({ state, reports }: OperationInputs, id: MemberId
 
 /**
  * A member's data may be replaced only while another member is the working primary of an established term, and so has
- * every acknowledged commit (guarantee G8). Throws `unknown-member`, `adopted-server` or `rebuild-refused`.
+ * every acknowledged commit (guarantee G8). Throws `unknown-member` or `rebuild-refused`.
  */
 export function planRebuildReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
   const { state, reports, localMember } = inputs;
   const { host } = requireMember(state, id);
-  if (id === inputs.adoptedServer?.member) requireNoAdoptedServer(inputs, 'replica rebuild');
   const refusal = (why: string): UnderstudyError => new UnderstudyError('rebuild-refused', { id, why });
-  if (state.released) throw refusal('the cluster is being released');
   if (state.rule?.primary === id) throw refusal('it is the primary, and no other member is known to have all its data');
   const { primary } = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
   if (primary === null || isElectionInProgress(state))
@@ -125,40 +114,6 @@ export function planMove(inputs: OperationInputs, { from, to }: MemberMoveReques
       ...(isPrimary ? [`${to} becomes the primary; ${from} follows it.`] : []),
       `${from} is stopped, its data is deleted, and its service ends.`,
       ...(downstream.length > 0 ? [`${downstream.join(', ')} streams from ${to} instead of ${from}.`] : []),
-    ],
-  };
-}
-
-/** Throws `release-here`, `intent-pending` or `release-refused`. */
-export function planRelease({ state, reports, newMemberLocation, adoptedServer }: OperationInputs): OperationPlan {
-  if (newMemberLocation === 'here' && !adoptedServer) throw new UnderstudyError('release-here');
-  if (state.released)
-    return { member: null, steps: ['The release has begun. The command waits until it is complete.'] };
-  requireNoPendingRequest(state);
-  const primary = state.rule?.primary;
-  const blocker = adoptedServer
-    ? findAdoptedServerReleaseBlocker(state, reports, adoptedServer.member)
-    : findReleaseCommandBlocker(state, reports);
-  if (blocker !== null) throw new UnderstudyError('release-refused', { why: blocker });
-  const others = Object.keys(state.members).filter(id => id !== primary);
-  if (adoptedServer)
-    return {
-      member: null,
-      steps: [
-        ...others.map(id => `The replica ${id} is stopped, and its copy of the data is deleted.`),
-        `Your server in ${adoptedServer.dataDirectory} keeps running with all the data, without Understudy.`,
-        'The router and the dashboard stop. Connect your application to the server again.',
-      ],
-    };
-  return {
-    member: null,
-    steps: [
-      `${primary} becomes a plain primary. Commits no longer wait for replicas.`,
-      ...(others.length === 0
-        ? []
-        : [`${others.join(', ')}: plain replicas, which keep streaming from the same server.`]),
-      'No server is restarted. From then on, there is no automatic failover.',
-      'The services of the members end. Stop the proxies too: they would only hold what clients send them.',
     ],
   };
 }

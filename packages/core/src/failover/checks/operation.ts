@@ -19,8 +19,6 @@ export type OperationRequest =
   | MajorUpgradeRequest
   /** Replaces the member `from` with the member `to` on another machine. */
   | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
-  /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
-  | { readonly kind: 'release' }
   /** Promotes a standby cluster so that it accepts writes. */
   | ({ readonly kind: 'promote' } & ClusterPromotionOptions & ArchiveOption)
   /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
@@ -56,8 +54,6 @@ export interface OperationInputs {
   readonly newMemberLocation: 'here' | 'elsewhere';
   /** On several machines, the member of the machine that handles the request. */
   readonly localMember?: MemberId | null | undefined;
-  /** The user's own server, if `understudy cluster adopt` built this single-machine cluster around one. */
-  readonly adoptedServer: { readonly member: MemberId; readonly dataDirectory: string } | null;
   /** True while this process runs a rolling restart. */
   readonly isRestartRunning: boolean;
   /** The summary of the status, unless all members work. */
@@ -84,14 +80,4 @@ export function requireMember({ members }: ClusterState, id: MemberId): MemberSp
 /** Throws `intent-pending` if the agents have yet to finish an earlier request. */
 export function requireNoPendingRequest({ intent }: ClusterState): void {
   if (intent) throw new UnderstudyError('intent-pending', { kind: intent.kind });
-}
-
-/** Throws `adopted-server` if the cluster has an adopted server, whose data `command` would delete or replace. */
-export function requireNoAdoptedServer({ adoptedServer }: OperationInputs, command: string): void {
-  if (adoptedServer)
-    throw new UnderstudyError('adopted-server', {
-      command,
-      id: adoptedServer.member,
-      path: adoptedServer.dataDirectory,
-    });
 }

@@ -17,7 +17,7 @@ import {
   type LagBehindSource,
   SOURCE_CLUSTER_LOST_ADVICE,
 } from '../standby/promotion.ts';
-import { type OperationInputs, type OperationPlan, requireNoAdoptedServer } from './operation.ts';
+import type { OperationInputs, OperationPlan } from './operation.ts';
 
 /**
  * Plans a promotion. `details` are the sentences about the lag and what may be lost. Throws `promotion-refused`, also
@@ -48,9 +48,8 @@ export function planPromotion(
   };
 }
 
-/** Throws `adopted-server`, and the errors of `requireDemotable`. The caller must also check the source's servers. */
+/** Throws the errors of `requireDemotable`. The caller must also check the source's servers. */
 export function planDemotion(inputs: OperationInputs, standbyOf: string): OperationPlan {
-  requireNoAdoptedServer(inputs, 'demote');
   requireDemotable(inputs.state, standbyOf);
   const { primary } = inputs.state.rule!;
   return {

@@ -146,14 +146,7 @@ export type AgentAction =
   | { readonly kind: 'set-standby-slots'; readonly slots: readonly string[] }
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }
-  | { readonly kind: 'leave' }
-  /**
-   * First step of releasing the cluster from Understudy's management: reconfigure the server as an ordinary PostgreSQL
-   * server, without a restart.
-   */
-  | { readonly kind: 'release' }
-  /** Last step of releasing the cluster: stop managing the server and leave it running. */
-  | { readonly kind: 'end-release' };
+  | { readonly kind: 'leave' };
 
 /**
  * An action, with a reason for the operator and the inputs that led to it. Together they form an entry in the event

@@ -46,7 +46,6 @@ export function findAlarmEnding(
 ): AlarmEnding | null {
   const { state } = view;
   const { rule } = state;
-  if (state.released !== undefined) return { kind: 'unchecked', because: 'Understudy no longer manages the cluster' };
   if (state.paused !== null) return { kind: 'unchecked', because: 'the cluster is paused' };
   if (rule === null || isElectionInProgress(state)) return null;
   const isAboutLeader = LEADER_ALARMS.has(code);

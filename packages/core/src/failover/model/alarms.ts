@@ -248,7 +248,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'The data directory of {member} belongs to another cluster: its system identifier differs.',
     effect: 'Understudy leaves the directory untouched, and sends neither writes nor reads to {member}.',
     remedy:
-      'First check which of the two has the data that you need. If the primary has it, give {member} an empty data directory, and it gets a copy. If this directory has it, keep it, stop the applications, and build a cluster around it with `understudy cluster adopt`.',
+      'First check which of the two has the data that you need. If the primary has it, give {member} an empty data directory, and it gets a copy. If this directory has it, keep it, stop the applications, and import it into a new cluster (docs/operating/existing-servers.md).',
     cleared: '{member} no longer has the data directory of another cluster.',
   },
   'several-data-directories': {

@@ -130,11 +130,6 @@ export interface LocalAgentState {
   /** The walreceiver's error, once its attempts to stream have failed for `replicaTimeoutMs`. */
   readonly streamingError?: string | null;
   /**
-   * True if the server has already been reconfigured to run without Understudy, after an operator released the cluster
-   * from management.
-   */
-  readonly isReconfiguredAsUnmanaged: boolean;
-  /**
    * In a standby cluster: this agent's last observation of the source (the cluster that is being replicated). Null or
    * absent before the first observation.
    */

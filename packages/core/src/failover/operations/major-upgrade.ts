@@ -67,7 +67,7 @@ export function clearUpgradeFailure(state: ClusterState): ClusterState {
 function findBlocker(state: ClusterState, term: number): string | null {
   if (state.paused !== null) return 'the cluster is paused';
   if (getHighestTerm(state) !== term) return 'the primary has changed';
-  return state.intent || state.restarting || state.released ? 'another operation is in progress' : null;
+  return state.intent || state.restarting ? 'another operation is in progress' : null;
 }
 
 /**

@@ -1,5 +1,5 @@
 // Condenses the cluster state and the members' reports into a `RollingRestartView`. That view is used to plan a rolling
-// restart, to move a member, and to release a cluster from management.
+// restart and to move a member.
 //
 // Each election starts a new term. The state's `rule` names the current term's primary and its synchronous standbys,
 // which are called the cohort. The rule is `established` once the last failover has completed.

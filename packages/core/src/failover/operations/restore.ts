@@ -27,7 +27,7 @@ const NO_PENDING_WORK = {
 
 /** Returns the state of a stopped single-machine cluster in which only one member has data, the restored data. */
 export function resetStateForRestore(state: ClusterState, systemId: string): ClusterState {
-  const noPrimary = { proposal: null, rule: null, history: [], paused: null, standby: undefined, released: undefined };
+  const noPrimary = { proposal: null, rule: null, history: [], paused: null, standby: undefined };
   return { ...state, ...NO_PENDING_WORK, ...noPrimary, promotedFrom: undefined, systemId };
 }
 
@@ -37,7 +37,6 @@ export function requireRestorableByMember(state: ClusterState, member: MemberId)
   const refusal = (why: string): UnderstudyError => new UnderstudyError('restore-refused', { why });
   if (state.paused) throw new UnderstudyError('cluster-paused');
   if (state.standby) throw refusal('it is a standby cluster');
-  if (state.released) throw refusal('it was released');
   if (!rule?.established || isElectionInProgress(state)) throw refusal('a failover or switchover is in progress');
   if (rule.primary !== member)
     throw refusal(

@@ -55,7 +55,7 @@ export function planSlotMaintenance(view: AgentView, history: SlotHistory): read
   const { rule } = state;
   const server = getLocalMemberReport(view)?.server;
   const isSettled = rule !== null && (rule.established || state.standby) && !isElectionInProgress(state);
-  if (!isSettled || local.busy || state.paused !== null || state.released !== undefined) return [];
+  if (!isSettled || local.busy || state.paused !== null) return [];
   if (server?.kind === 'primary')
     return rule.primary === self ? [...planOnPrimary(view, history), ...planForMissingCopies(view, history)] : [];
   const isStreaming =

@@ -10,7 +10,6 @@ const rebuildN2 = (change: Partial<OperationInputs>) =>
       state: buildState(),
       reports: only(healthyReports()[0]!),
       newMemberLocation: 'here',
-      adoptedServer: null,
       isRestartRunning: false,
       ...change,
     },
@@ -28,7 +27,6 @@ it.each<[string, Partial<OperationInputs>]>([
   ['only copy', { state: buildState({ proposal: { ...buildState().proposal!, term: 8 } }) }],
   ['is damaged', { reports: only({ ...healthyReports()[0]!, findings: [{ code: 'primary-damaged', words: '' }] }) }],
   ['runs on n2.test', { localMember: 'n1' }],
-  ['your own server', { adoptedServer: { member: 'n2', dataDirectory: '/data' } }],
 ])('a rebuild is refused: %s', (reason, change) => {
   expect(() => rebuildN2(change)).toThrow(reason);
 });

@@ -42,7 +42,6 @@ describe('the state after a restore', () => {
     [{ proposal: { ...buildState().proposal!, term: 8 } }, /failover or switchover/],
     [{ rule: { ...DEFAULT_RULE, timeline: 14 } }, /changed too often/],
     [{ paused: { atMs: 0 } }, /paused/],
-    [{ released: { atMs: 0, done: [] } }, /released/],
   ])('is refused with %j', (change, message) => {
     expect(() => beginRestoredTerm(buildState(change), RESTORE)).toThrow(message);
   });

@@ -97,7 +97,7 @@ it('a switchover passes over a replica that sorts text differently, or announces
   reports.set('n2', { ...reports.get('n2')!, collations: { libc: 'a' } });
   const check = (to: string | null) => checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, to);
   expect([check(null), check('n2').kind]).toEqual([{ kind: 'allowed', target: 'n3' }, 'allowed']);
-  const inputs = { reports, newMemberLocation: 'here', adoptedServer: null, isRestartRunning: false } as const;
+  const inputs = { reports, newMemberLocation: 'here', isRestartRunning: false } as const;
   const plan = (to: string) => checkOperation({ ...inputs, state: buildState() }, { kind: 'switchover', to });
   expect(['n2', 'n3'].map(to => plan(to).steps.join().includes('rebuilds'))).toEqual([true, false]);
 });

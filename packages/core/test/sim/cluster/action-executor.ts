@@ -177,9 +177,6 @@ export class SimActionExecutor {
         postgres.shutdown(500);
         agent.left = true;
         return agent.crash();
-      // The simulator never releases a cluster.
-      case 'release':
-      case 'end-release':
       case 'alarm':
       // The simulator has no logical slots.
       case 'replace-logical-slots':

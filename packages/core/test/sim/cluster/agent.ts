@@ -319,7 +319,6 @@ export class SimAgent {
       slots: [],
       sourceCluster: this.#sourceMonitor?.observation ?? null,
       dataFault: this.postgres.isDamaged && this.repair.attempts > 0 ? { symptom: 'damaged', isRepeated: false } : null,
-      isReconfiguredAsUnmanaged: false,
     };
     return {
       self: this.id,

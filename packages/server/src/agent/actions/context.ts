@@ -42,8 +42,4 @@ export interface ActionContext {
   readonly log: (line: string) => void;
   /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeftCluster: () => void;
-  /**
-   * Called when Understudy has stopped managing the server (a release). PostgreSQL keeps running, and the agent exits.
-   */
-  readonly onReleased: () => void;
 }

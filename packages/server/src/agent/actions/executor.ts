@@ -27,14 +27,11 @@ import {
 } from '@understudy/postgres/instance';
 import type { ActionContext } from './context.ts';
 import { describeFailedAction } from './failure-message.ts';
-import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { dropSlotsBeforePromotion, replaceLogicalSlots } from './replace-logical-slots.ts';
 
 /** Timeout for short calls to a server, such as changing a setting or creating a slot. */
 const SETTINGS_TIMEOUT_MS = 3000;
-/** Timeout for handing the server back to the operator (`understudy cluster release`). */
-const RELEASE_TIMEOUT_MS = 30_000;
 /** A server is killed if it makes no progress for this long while its walreceiver is being stopped. */
 const ISOLATE_TIMEOUT_MS = 10_000;
 const ADVANCE_SEQUENCES_TIMEOUT_MS = 300_000;
@@ -301,15 +298,6 @@ export class ActionExecutor {
         return;
       case 'set-standby-slots':
         await server.setAsyncStandbySlots(action.slots);
-        return;
-      case 'release':
-        await assertServerOutlivesAgent(server.pid);
-        await server.convertToUnmanaged(RELEASE_TIMEOUT_MS);
-        localState.recordServerUnmanaged();
-        return;
-      case 'end-release':
-        await server.finishRelease();
-        this.#context.onReleased();
         return;
       case 'leave':
         await server.stop(10_000);

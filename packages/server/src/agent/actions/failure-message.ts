@@ -26,8 +26,6 @@ const ACTIVITIES: Readonly<Record<AgentAction['kind'], string>> = {
   'set-standby-slots': 'Changing synchronized_standby_slots',
   alarm: 'Raising an alarm',
   leave: 'Leaving the cluster',
-  release: 'Handing PostgreSQL back to the operator',
-  'end-release': 'Handing PostgreSQL back to the operator',
 };
 
 export function describeFailedAction(kind: AgentAction['kind'], member: MemberId, error: Error): string {

@@ -43,14 +43,13 @@ export class AccessRulesSync {
   get reportFields(): Pick<MemberReport, 'accessVersion' | 'hbaDigest'> {
     if (this.#synced === null) return {};
     const { version, digest } = this.#synced;
-    // The files of adopted servers differ for good reasons, and the adoption has warned about that.
-    return { accessVersion: version, ...(this.#server.spec.settings.adopted === null ? { hbaDigest: digest } : {}) };
+    return { accessVersion: version, hbaDigest: digest };
   }
 
   /** Call this in every iteration of the agent's loop. */
   async sync(state: ClusterState, { server, operation }: MemberReport): Promise<void> {
     // A reload signal would end a postmaster that has not installed its signal handlers yet.
-    if (this.#checkingVersion !== null || operation?.kind === 'starting' || state.released !== undefined) return;
+    if (this.#checkingVersion !== null || operation?.kind === 'starting') return;
     if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {
       this.#synced = null;
       this.#checkedVersion = null;
@@ -85,10 +84,7 @@ export class AccessRulesSync {
     // A missing file is restored with the rules of Understudy's own roles, before the server starts.
     if (text === '') return;
     if (this.#failure === null && text === this.#synced?.text && version === this.#synced.version) return;
-    const transport = {
-      hasMachineTls: spec.settings.tlsDirectory !== null,
-      hasPrivateSocket: spec.settings.adopted === null,
-    };
+    const transport = { hasMachineTls: spec.settings.tlsDirectory !== null };
     const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, transport), spec);
     if (wanted !== text) return await this.#write(wanted);
     // The previous agent may have ended between writing the file and the reload.

@@ -10,8 +10,8 @@ const QUERY_TIMEOUT_MS = 3000;
 
 /** Watches the server's connections for as long as the process runs. */
 export function terminateLostClients(server: PostgresServer, log: (line: string) => void): void {
-  const { port, listenAddress, adopted } = server.spec.settings;
-  if (isLoopback(adopted?.listenAddresses ?? listenAddress)) return;
+  const { port, listenAddress } = server.spec.settings;
+  if (isLoopback(listenAddress)) return;
   watchForLostPeers(PEER_TIMES.serverUnansweredMs, async peers => {
     const clients = peers.flatMap(({ localPort, remoteAddress, remotePort }) =>
       localPort === port ? `('${remoteAddress}'::inet, ${remotePort})` : [],

@@ -7,8 +7,7 @@
 // - checking for corruption, collation changes, tablespace directories shared with another member, and anything that
 //   holds back VACUUM.
 //
-// In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
-// managing the cluster.
+// In the cluster state, `rule.primary` is the elected primary.
 
 import {
   type ClusterState,
@@ -197,16 +196,11 @@ export class ServerMaintenance {
     const mayWrite =
       acceptsWrites ||
       (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > NEW_PRIMARY_GRACE_MS);
-    if (!view.local.busy && view.state.paused === null && view.state.released === undefined)
-      this.#repairManagedObjects(mayWrite);
+    if (!view.local.busy && view.state.paused === null) this.#repairManagedObjects(mayWrite);
     this.#checkData(view, report);
     this.#compareSettings(view, report);
     const { server } = report;
-    if (
-      (server.kind === 'primary' || server.kind === 'replica') &&
-      view.state.released === undefined &&
-      !isFailingOver(view, this.#deps.now())
-    )
+    if ((server.kind === 'primary' || server.kind === 'replica') && !isFailingOver(view, this.#deps.now()))
       void this.#steps.watch('checking the managed settings', this.#settingsGuard.runIfDue());
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
     // A replica reads them too, so that its first report as a primary has them.
@@ -273,14 +267,14 @@ export class ServerMaintenance {
       for (const code of ['slot-invalidated', 'slot-handover-impossible'] as const)
         this.#problems.markUnchecked(code, `${self} is not running as the primary`);
     }
-    if (acceptsWrites && state.durability.mode === 'quorum' && state.released === undefined)
+    if (acceptsWrites && state.durability.mode === 'quorum')
       this.#track('subscription-unprotected', this.#subscriptionGuard.runIfDue(state.paused !== null));
     else
       this.#problems.markUnchecked('subscription-unprotected', `${self} is not a primary with synchronous replication`);
     // The check opens a connection, so it waits until a failover is complete.
     if (isServing) this.#track('vacuum-held-back', this.#vacuumHorizonCheck.runIfDue());
     else this.#problems.markUnchecked('vacuum-held-back', `${self} neither accepts writes nor streams WAL`);
-    if (isServing && state.paused === null && state.released === undefined)
+    if (isServing && state.paused === null)
       void this.#steps.watch('limiting WAL', this.#walRetentionCheck.adjustLimitIfDue());
     if (acceptsWrites) this.#track('slot-near-limit', this.#walRetentionCheck.checkSlotsIfDue());
     else this.#problems.markUnchecked('slot-near-limit', `${self} accepts no writes`);
@@ -313,7 +307,7 @@ export class ServerMaintenance {
       void this.#steps.watch('reading collation versions', this.#collationCheck.readVersionsIfDue(report));
       void this.#steps.watch('checking collations', this.#collationCheck.checkDataIfDue(view, report));
     }
-    if (state.paused === null && state.released === undefined)
+    if (state.paused === null)
       void this.#steps.watch('making a restartpoint', this.#copyRestartpoints.runIfDue(server));
     const scan = this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica');
     void this.#steps.watch('looking for damage', scan).then(problem => {

@@ -95,7 +95,7 @@ export class SettingsGuard {
     )
       this.#unsafe.clear();
     this.#observation = observation;
-    const rule = store.state?.released ? null : store.state?.rule;
+    const rule = store.state?.rule;
     const hasUnsafeNames =
       observation.kind === 'primary' &&
       rule?.primary === member &&
@@ -131,7 +131,7 @@ export class SettingsGuard {
 
   get #mayRepair(): boolean {
     const { store, server } = this.#deps;
-    return store.state?.paused === null && store.state.released === undefined && server.pid !== null;
+    return store.state?.paused === null && server.pid !== null;
   }
 
   /** Returns the errors of the repairs that failed. */

@@ -82,7 +82,7 @@ export class ClusterSettingsSync {
    */
   sync(state: ClusterState, { server, operation }: MemberReport): SettingsProposal | null {
     // A reload signal would end a postmaster that has not installed its signal handlers yet.
-    if (operation?.kind === 'starting' || state.released !== undefined) return null;
+    if (operation?.kind === 'starting') return null;
     this.#watchFile();
     this.#wantedVersion = JSON.stringify([state.postgres?.version, this.#deps.overrides()]);
     if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {

@@ -20,7 +20,7 @@ export class SimulatedLagSync {
 
   /** Call this in every iteration of the agent's loop. Any other write of understudy.conf removes the lag. */
   async sync(state: ClusterState, { id, server, operation }: MemberReport): Promise<void> {
-    if (this.#isSyncing || server.kind !== 'replica' || operation !== null || state.released !== undefined) return;
+    if (this.#isSyncing || server.kind !== 'replica' || operation !== null) return;
     const lagMs = getAppliedLagMs(state, id, server.receiver?.streaming === true);
     if ((lagMs === 0 && this.#lagMs === 0) || this.#server.pid === null) return;
     const { account, paths, settings } = this.#server.spec;

@@ -43,8 +43,8 @@ export class StatisticsRefresh {
   }
 
   /** Call this in every iteration of the agent's loop. */
-  update({ history, paused, released }: ClusterState, acceptsWrites: boolean): void {
-    if (!acceptsWrites || paused !== null || released !== undefined) {
+  update({ history, paused }: ClusterState, acceptsWrites: boolean): void {
+    if (!acceptsWrites || paused !== null) {
       this.#pass?.abort();
       this.#pass = null;
     } else if (this.#pass === null) {

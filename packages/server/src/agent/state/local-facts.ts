@@ -69,7 +69,6 @@ export class LocalAgentStateTracker {
   #slots: readonly ReplicationSlot[] = [];
   #synchronizedStandbySlots: readonly string[] | undefined;
   #installedHandoverLsn: string | undefined;
-  #isServerUnmanaged = false;
   #repairFailures = NO_REPAIR_FAILURES;
   #lastFailureMessage: string | null = null;
   #sourceCluster: ObservedSourceCluster | null = null;
@@ -276,11 +275,6 @@ export class LocalAgentStateTracker {
     this.#repairFailures = NO_REPAIR_FAILURES;
   }
 
-  /** Records that `understudy cluster release` has reconfigured the local server to run without Understudy. */
-  recordServerUnmanaged(): void {
-    this.#isServerUnmanaged = true;
-  }
-
   /**
    * The term for which this primary is confirmed, or null if it is not confirmed yet. A primary is confirmed, and
    * routers may use it, once enough synchronous standbys have flushed the WAL that it had at its promotion or start.
@@ -331,7 +325,6 @@ export class LocalAgentStateTracker {
       slots: this.#slots,
       synchronizedStandbySlots: this.#synchronizedStandbySlots,
       installedHandoverLsn: this.#installedHandoverLsn,
-      isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
       diskFullAtMs: { ...this.#diskFullAtMs },
       sourceCluster: this.#sourceCluster,
     };

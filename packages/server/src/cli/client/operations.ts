@@ -85,18 +85,6 @@ export function buildMoveMemberOperation({ from, to }: { readonly from: string; 
   };
 }
 
-/** `understudy cluster release`: stops managing the PostgreSQL servers and leaves them running. */
-export function buildStopManagingServersOperation(): CliOperation {
-  return {
-    command: 'cluster release',
-    progressText: 'Releasing the servers',
-    timeoutMs: 300_000,
-    confirmationPrompt:
-      'PostgreSQL will run without Understudy, and without automatic failover. In a cluster on one machine, the replicas are deleted. Continue?',
-    planQuery: { kind: 'release' },
-  };
-}
-
 /**
  * `understudy standby promote`: makes a standby cluster accept writes. With `split`, the standby cluster is promoted
  * even if the cluster that it replicates from still accepts writes.

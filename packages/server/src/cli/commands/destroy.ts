@@ -4,7 +4,6 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, removeGitIgnoreFile } from '@understudy/os';
 import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
-import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { type OperationCliOptions, printPlan } from '../client/run-operation.ts';
@@ -19,7 +18,6 @@ export async function run(context: CommandContext, options: OperationCliOptions)
   // Never delete a directory that lacks Understudy's marker file.
   if ((await inspectClusterDirectory(paths)).kind === 'new')
     throw new UnderstudyError('no-cluster', { path: paths.root });
-  await requireNoManagedAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
     const { steps } = await planClusterStop(cluster);
     const deletionStep = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;

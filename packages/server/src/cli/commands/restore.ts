@@ -2,7 +2,6 @@
 
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { existsSync } from '@understudy/os/fs';
-import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
@@ -59,7 +58,6 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   const { paths } = cluster;
   if (member === null && isMemberOfMultiMachineCluster(paths))
     throw badOption('--config', "is missing: on several machines, name the member's configuration file");
-  await requireNoManagedAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (before !== undefined) requireDropTable(before);

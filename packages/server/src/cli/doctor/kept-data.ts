@@ -1,10 +1,9 @@
 // The `doctor` check for data that a restore, an upgrade or a repair has kept as a precaution.
 
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
 import { filterAccessible } from '@understudy/os';
 import { lstat, readdir } from '@understudy/os/fs';
-import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { type DoctorResult, passedResult, warningResult } from './check.ts';
@@ -19,10 +18,9 @@ export async function checkKeptData({
 }): Promise<DoctorResult> {
   const candidates = await listPaths(paths.preRestore);
   for (const member of await listPaths(paths.members)) {
-    const { dataDirectory, divergedDirectory } = memberPaths(member);
-    const data = await resolveDataDirectory(member).catch(() => dataDirectory);
+    const { dataDirectory: data, divergedDirectory } = memberPaths(member);
     const isSetAside = (path: string): boolean => path === `${data}.replaced` || path.startsWith(`${data}.before-`);
-    candidates.push(...(await listPaths(dirname(data))).filter(isSetAside), divergedDirectory);
+    candidates.push(...(await listPaths(member)).filter(isSetAside), divergedDirectory);
   }
   const found: string[] = [];
   for (const path of await filterAccessible(candidates)) found.push(`${path} (${formatBytes(await measure(path))})`);

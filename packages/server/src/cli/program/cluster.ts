@@ -13,7 +13,7 @@ import {
 export function addClusterCommands(program: Command, define: DefineCommand): void {
   const cluster = program
     .command('cluster')
-    .description('List, pause, restart and upgrade clusters; adopt existing servers.');
+    .description('List, pause, restart and upgrade clusters; finish an import.');
   hideClusterSelectionOptions(
     define(cluster, 'list', 'Show your clusters on this machine.', () => import('../commands/cluster/list.ts')),
   );
@@ -48,42 +48,6 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
     .option('--bin-dir <dir>', "the directory of the new major version's programs on every machine")
     .option('--confirm', 'keep the new major version, and delete the data of the old one')
     .option('--rollback', 'go back to the old major version; every write since the upgrade is lost')
-    .option(...YES_OPTION)
-    .option(...DRY_RUN_OPTION);
-  addExistingServerCommands(cluster, define);
-}
-
-function addExistingServerCommands(cluster: Command, define: DefineCommand): void {
-  const adopt = define(
-    cluster,
-    'adopt',
-    'Start managing a running PostgreSQL server, without a restart or a copy.',
-    () => import('../commands/cluster/adopt.ts'),
-  )
-    .option(
-      '--config <file>',
-      "on several machines: the member's configuration file; without it, a cluster is started on this machine",
-    )
-    .option('--pgdata <dir>', 'data directory of the running server')
-    .option('--replicas <count>', 'on one machine: number of replicas to create (default: 2)')
-    .option('--port <port>', 'on one machine: port of the router (default: the first free one from 5432)')
-    .option('--http-port <port>', 'on one machine: port of the dashboard and the HTTP API (default: 8008)')
-    .option(
-      '--bin-dir <dir>',
-      'on one machine: directory of the PostgreSQL programs (default: those of the running server)',
-    )
-    .option(
-      '--db-user <role>',
-      'a superuser of the server (default: postgres); it logs in through the Unix socket, or with the password in PGPASSWORD',
-    )
-    .option('--dry-run', 'show what would be done and what prevents it, and do nothing');
-  hideRemoteClusterOptions(adopt);
-  define(
-    cluster,
-    'release',
-    'Stop managing the servers. PostgreSQL keeps running; on one machine, only the adopted server is kept.',
-    createOperationLoader('buildStopManagingServersOperation'),
-  )
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION);
   hideRemoteClusterOptions(

@@ -12,21 +12,11 @@ import { SupervisedProcess } from './supervised-process.ts';
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
-  /**
-   * PostgreSQL settings inherited from the adopted server (an existing server that Understudy took over). A setting in
-   * `agent.postgres` overrides the inherited value.
-   */
-  readonly inheritedSettings?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
   /** Called with each report before the store gets it, so that health checks do not depend on the store. */
   readonly onReport: (report: MemberReport) => void;
   readonly onEvent: (event: UnsavedEvent) => void;
-  /**
-   * Called when the agent has stopped managing its PostgreSQL server because of `understudy cluster release`. The
-   * server keeps running.
-   */
-  readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
@@ -43,7 +33,7 @@ export class MemberProcess {
 
   constructor(options: MemberProcessOptions) {
     this.#options = options;
-    this.#agentOptions = { ...options.agent, postgres: { ...options.inheritedSettings, ...options.agent.postgres } };
+    this.#agentOptions = options.agent;
     const { spec, onEvent, onAgentExit } = options;
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
@@ -76,8 +66,7 @@ export class MemberProcess {
   }
 
   /** Sends these PostgreSQL settings to the running agent, and keeps them for when the agent is restarted. */
-  setSettings(settings: PostgresSettings): void {
-    const postgres = { ...this.#options.inheritedSettings, ...settings };
+  setSettings(postgres: PostgresSettings): void {
     this.#agentOptions = { ...this.#agentOptions, postgres };
     this.#controlChannel?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
   }
@@ -108,13 +97,8 @@ export class MemberProcess {
     await this.#child.stop(timeoutMs + 5000);
   }
 
-  /** Kills the agent and leaves PostgreSQL running. */
-  async killAgentOnly(): Promise<void> {
-    await this.#child.stop(0);
-  }
-
   #onStart(link: IpcLink, pid: number): void {
-    const { spec, store, onEvent, onReleased } = this.#options;
+    const { spec, store, onEvent } = this.#options;
     const control = openChannel(link, 'control');
     this.#controlChannel = control;
     control.onMessage(message => {
@@ -125,9 +109,6 @@ export class MemberProcess {
           return;
         case 'stopping':
           this.#child.extendStopTimeout();
-          return;
-        case 'released':
-          onReleased();
           return;
         case 'failed':
           onEvent(

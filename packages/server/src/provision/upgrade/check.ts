@@ -6,7 +6,7 @@ import { listFallbackCandidates } from '@understudy/core/failover';
 import { isAccessible, makePrivateDirectory } from '@understudy/os';
 import { lstat, stat } from '@understudy/os/fs';
 import { type Credentials, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
-import { DEFAULT_SETTINGS, readAdoptionRecord, validateSettings } from '@understudy/postgres/config';
+import { DEFAULT_SETTINGS, validateSettings } from '@understudy/postgres/config';
 import {
   copyConfigurationToTarget,
   type DataDirectoryFormat,
@@ -56,7 +56,7 @@ const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
 /** Throws an error that says what prevents the upgrade. The caller must discard the staging directory. */
 export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedUpgrade> {
   const { paths, state, ids, primary, credentials, operatorSettings, signal } = inputs;
-  const warnings = (await Promise.all(ids.map(id => checkDirectory(id, memberDirectory(paths, id))))).flat();
+  const warnings = (await Promise.all(ids.map(id => checkDirectory(memberDirectory(paths, id))))).flat();
   await requireNothingLeftBehind(primary);
   const hasPrimary = ids.includes(state.rule!.primary);
   const directory = memberDirectory(paths, hasPrimary ? state.rule!.primary : ids[0]!);
@@ -97,9 +97,7 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
 }
 
 /** Throws unless the member's data directory can be set aside. Returns warnings. */
-async function checkDirectory(id: MemberId, directory: string): Promise<readonly string[]> {
-  if ((await readAdoptionRecord(directory)) !== null)
-    throw new Error(`${id} is an adopted server, whose directories belong to you. Replace it with a new member first`);
+async function checkDirectory(directory: string): Promise<readonly string[]> {
   const { previous } = upgradePaths(directory);
   if (await isAccessible(previous)) throw new Error(`${previous} is left from an earlier upgrade. Move it away`);
   const { dataDirectory: data } = memberPaths(directory);

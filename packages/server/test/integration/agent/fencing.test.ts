@@ -74,7 +74,6 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       promotionMarker: new PromotionMarker(directory),
       onEvent: event => events.push(event),
       onLeftCluster: () => undefined,
-      onReleased: () => undefined,
     },
   );
   const running = agent.run();

@@ -141,13 +141,12 @@ describe('streaming with certificates', () => {
     await expect(thief.connect()).rejects.toThrow(/pg_hba|certificate/);
   });
 
-  test("on the Unix socket, PostgreSQL's account needs no password only for the agent and replication", async () => {
+  test("on the Unix socket, the agent's account needs no password only for the agent and replication", async () => {
     const { paths, settings } = primary.spec;
     const endpoint = {
       host: paths.memberDirectory,
       port: settings.port,
       password: 'wrong',
-      peerAccount: sandbox.account,
     };
     const logIn = (user: string) =>
       withConnection({ ...endpoint, user }, { timeoutMs: 60_000 }, async () => 'admitted').catch(({ code }) => code);

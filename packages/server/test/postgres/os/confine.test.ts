@@ -86,10 +86,8 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
       "readFile('../../shared/file')",
     ].flatMap(call => [`fs.${call}`, `fs.${call.replace('(', 'Sync(')}`]);
     calls.push("moveWalToSavedLocation(null, { memberDirectory: '.' }, 'data')");
-    expect(await evaluate(at('members/n1'), [...calls, "rewriteFileAtomically('file', '')"])).toEqual([
-      ...calls.map(() => 'EACCES'),
-      'adoption-failed',
-    ]);
+    calls.push("rewriteFileAtomically('file', '')");
+    expect(await evaluate(at('members/n1'), calls)).toEqual(calls.map(() => 'EACCES'));
     expect(readdirSync(at('private'))).toEqual(['00000001']);
     expect(readFileSync(at('private/00000001'), 'utf8')).toBe('marker');
   });
