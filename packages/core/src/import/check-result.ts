@@ -1,6 +1,6 @@
 // The result type of the checks that run before a server is copied, with one constructor for each severity.
 
-/** The result of one check. Level `stop` blocks the copy. Level `warn` allows it, but needs the operator's attention. */
+/** The result of one check. Level `stop` blocks the copy, and level `warn` needs the attention of the operator. */
 export interface CheckResult {
   readonly level: 'note' | 'warn' | 'stop';
   readonly message: string;
