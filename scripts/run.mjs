@@ -26,6 +26,7 @@ const PROGRAMS = {
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
     tenants: ['bench/tenants/main.ts', 'hundreds of databases, roles and schemas beside PgBouncer'],
     warming: ['bench/cache-warming.ts', "a replica's first reads with a cold cache, and after warming"],
+    import: ['bench/import.ts', "an import's pause at the cutover, with 2 GB beside an empty database"],
     upgrade: ['bench/upgrade.ts', "a major upgrade's pause beside a bare stop, pg_upgrade --link and start"],
     workers: ['bench/workers.ts', 'what 1, 4 and 16 workers cost the primary at one rate of reads'],
   },

@@ -111,7 +111,8 @@ export class TestCluster extends ClusterControls {
       String(this.httpPort),
       ...options,
     );
-    if (outcome.code === 0) this.#url = await createLocalClient(inspectLocalCluster(this.data)).connectionUrl('router');
+    if (outcome.code === 0 && !options.includes('--follow'))
+      this.#url = await createLocalClient(inspectLocalCluster(this.data)).connectionUrl('router');
     return outcome;
   }
 

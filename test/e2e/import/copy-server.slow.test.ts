@@ -102,7 +102,7 @@ describe('up --from postgresql://…', () => {
       expectSuccess(await cluster.command('cluster', 'finish-import', '--dry-run'));
       expect(await cluster.command('status')).toMatchObject({
         code: 4,
-        stderr: expect.stringContaining('cluster finish-import') as string,
+        stdout: expect.stringContaining('cluster finish-import') as string,
       });
       await writer.waitForWrites(200);
       await writer.stop();

@@ -185,7 +185,8 @@ export class ImportStandby {
       account,
       dataDirectory: paths.dataDirectory,
       major: provider.version.major,
-      settings,
+      // The source knows nothing of this cluster's certificates.
+      settings: { ...settings, tlsDirectory: null },
       passfile: passfilePath(paths.passfileDirectory, name),
       replication: { ...ISOLATED_REPLICATION_SETTINGS, upstream },
     });

@@ -66,6 +66,7 @@ export async function importIntoMember(
     await importExternalServer(spec, server, plan, { ...context, followsSource, findStartObstacle });
   };
   removeImportCutoverFiles(paths);
+  if (readImportStatus(paths) === null) writeImportStatus(paths, createImportStatus(url));
   for (let backoffMs = FIRST_RETRY_MS; ; backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS)) {
     try {
       return await attempt();
