@@ -13,7 +13,7 @@ export class EtcdCluster {
   readonly #arguments: readonly (readonly string[])[];
   readonly #nodes: (ChildProcess | null)[];
 
-  private constructor(directory: string, ports: readonly (readonly [number, number])[]) {
+  private constructor(directory: string, ports: readonly (readonly [number, number])[], flags: object) {
     this.#directory = directory;
     this.endpoints = ports.map(([client]) => `http://127.0.0.1:${client}`);
     const all = ports.map(([, peer], i) => `e${i}=http://127.0.0.1:${peer}`).join(',');
@@ -29,15 +29,16 @@ export class EtcdCluster {
         'initial-advertise-peer-urls': `http://127.0.0.1:${peer}`,
         'initial-cluster': all,
         'initial-cluster-state': 'new',
+        ...flags,
       }).map(([name, value]) => `--${name}=${value}`),
     );
     this.#nodes = ports.map(() => null);
   }
 
-  static async start(size: number): Promise<EtcdCluster> {
+  static async start(size: number, flags: Readonly<Record<string, string>> = {}): Promise<EtcdCluster> {
     const ports: [number, number][] = [];
     for (let i = 0; i < size; i++) ports.push([await freePort(), await freePort()]);
-    const cluster = new EtcdCluster(mkdtempSync(join(tmpdir(), 'understudy-etcd-')), ports);
+    const cluster = new EtcdCluster(mkdtempSync(join(tmpdir(), 'understudy-etcd-')), ports, flags);
     ports.forEach((_, i) => cluster.startNode(i));
     await cluster.waitUntilHealthy();
     return cluster;

@@ -557,6 +557,12 @@ export const ERROR_CATALOG = {
       'Nothing was touched. To copy that server into a cluster, start it and run `understudy up --from URL --data NEW_DIRECTORY`; see docs/operating/existing-servers.md.',
     exit: 'error',
   },
+  'etcd-shared': {
+    message: 'etcd holds keys that do not belong to this cluster, such as {key}, so its access control was not set up.',
+    action:
+      "etcd was not changed, because authentication could lock out its other clients. Set `etcd.manageRoles: false` in each member's configuration and start the members again, or give the cluster its own etcd. See docs/security.md.",
+    exit: 'refused',
+  },
   'store-unreachable': {
     message: 'etcd does not answer: {why}.',
     action:

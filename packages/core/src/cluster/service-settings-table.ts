@@ -23,7 +23,7 @@ export const SERVICE_SETTINGS_TABLE = {
     type: 'boolean',
     default: false,
     scope: 'start',
-    description: "Turns on etcd's authentication, with a restricted user for proxies. Only for a dedicated etcd.",
+    description: "Turns on etcd's authentication, with a restricted user for proxies. Refused beside others' keys.",
   },
   'machineTls.ca': {
     type: 'path',

@@ -21,7 +21,7 @@ export type BootstrapPlan =
 
 /**
  * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
- * whenever that reason changes. Returns null if `signal` is aborted first.
+ * whenever that reason changes. Returns null if `signal` is aborted first. Throws `etcd-shared`.
  */
 export async function openStoreWithRetry(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
@@ -35,6 +35,7 @@ export async function openStoreWithRetry(
     const storeOrReason = await EtcdStore.open(
       options,
       bootstrap.kind === 'create' ? bootstrap.createState : null,
+      true,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;
       if (signal.aborted) return null;

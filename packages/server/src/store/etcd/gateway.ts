@@ -68,6 +68,8 @@ const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
  */
 const LOGIN_PATH = 'auth/authenticate';
 const MAX_EXTRA_LOGIN_MS = 5000;
+/** The only request outside the v3 API. It lists the top level of the v2 API's separate key space. */
+const V2_KEYS_PATH = '../v2/keys';
 
 /** Callbacks for a streaming response, which has one JSON document per line. */
 export interface EtcdStreamHandlers {
@@ -166,6 +168,17 @@ export class EtcdGateway {
       }
     }
     throw lastError;
+  }
+
+  /** True if a request has needed a login, which shows that etcd's authentication is on. */
+  get hasLoggedIn(): boolean {
+    return this.#token !== null;
+  }
+
+  /** Returns a key of the v2 API, which Patroni may use. Null if the API is off or shows none. Throws `EtcdError`. */
+  async findV2Key(): Promise<string | null> {
+    const { node } = await this.call<{ node?: { nodes?: { key: string }[] } }>(V2_KEYS_PATH, {});
+    return node?.nodes?.[0]?.key ?? null;
   }
 
   /**
@@ -313,11 +326,13 @@ export class EtcdGateway {
         readAll(response)
           .then(text => {
             clearTimeout(timer);
-            resolve(parseResponse(endpoint, response.statusCode ?? 0, text) as Result);
+            const status = response.statusCode ?? 0;
+            const lacksV2 = path === V2_KEYS_PATH && status >= 400 && status < 500;
+            resolve((lacksV2 ? {} : parseResponse(endpoint, status, text)) as Result);
           })
           .catch(fail);
       });
-      request.end(JSON.stringify(body));
+      request.end(request.method === 'GET' ? undefined : JSON.stringify(body));
     });
   }
 
@@ -330,7 +345,8 @@ export class EtcdGateway {
       'grpc-metadata-hasleader': 'true',
       ...(token === null ? {} : { authorization: token }),
     };
-    const options = { method: 'POST', headers, ...(pooled ? { agent: this.#httpAgent } : { agent: false as const }) };
+    const method = path === V2_KEYS_PATH ? 'GET' : 'POST';
+    const options = { method, headers, ...(pooled ? { agent: this.#httpAgent } : { agent: false as const }) };
     return secure ? httpsRequest(url, { ...options, ...tlsOptions(this.#tls) }) : httpRequest(url, options);
   }
 }

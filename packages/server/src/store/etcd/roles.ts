@@ -2,6 +2,7 @@
 // log in as a user that may read the cluster's keys, and write only the messages of routers.
 
 import { createHmac } from 'node:crypto';
+import { UnderstudyError } from '@understudy/core/cluster';
 import { EtcdError, type EtcdGateway } from './gateway.ts';
 import { prefixRangeEnd, toBase64 } from './values.ts';
 
@@ -18,7 +19,7 @@ export function deriveEtcdProxyPassword(rootPassword: string): string {
 
 /**
  * Creates the users and roles that are missing, and turns authentication on. Several members may do so at once, and the
- * next call completes an interrupted one. Throws `EtcdError`.
+ * next call completes an interrupted one. Throws `EtcdError`, or `etcd-shared` before any change.
  */
 export async function ensureEtcdRoles(gateway: EtcdGateway, prefix: string, rootPassword: string): Promise<void> {
   const ignoreExisting = (error: unknown): void => {
@@ -26,6 +27,11 @@ export async function ensureEtcdRoles(gateway: EtcdGateway, prefix: string, root
   };
   const passwords = { [ETCD_ROOT_USER]: rootPassword, [ETCD_PROXY_USER]: deriveEtcdProxyPassword(rootPassword) };
   const { users = [] } = await gateway.call<{ users?: string[] }>('auth/user/list', {});
+  // Keys that arrive after the setup, such as those of a second cluster, must not keep a member from starting.
+  if (!gateway.hasLoggedIn || !users.includes(ETCD_PROXY_USER)) {
+    const key = await findForeignKey(gateway, prefix);
+    if (key !== null) throw new UnderstudyError('etcd-shared', { key });
+  }
   for (const [name, password] of Object.entries(passwords)) {
     if (!users.includes(name)) {
       await gateway.call('auth/role/add', { name }).catch(ignoreExisting);
@@ -46,4 +52,14 @@ export async function ensureEtcdRoles(gateway: EtcdGateway, prefix: string, root
         },
       });
   await gateway.call('auth/enable', {});
+}
+
+/** Returns any key outside the cluster's prefix. As the end of a range, a zero byte means "no limit". */
+async function findForeignKey(gateway: EtcdGateway, prefix: string): Promise<string | null> {
+  const findIn = async (from: string, to: string): Promise<string | null> => {
+    const range = { key: toBase64(from), range_end: toBase64(to), limit: 1, keys_only: true };
+    const { kvs: [first] = [] } = await gateway.call<{ kvs?: { key: string }[] }>('kv/range', range);
+    return first ? Buffer.from(first.key, 'base64').toString() : null;
+  };
+  return (await findIn('\0', prefix)) ?? (await findIn(prefixRangeEnd(prefix), '\0')) ?? (await gateway.findV2Key());
 }

@@ -58,7 +58,7 @@ const MAX_QUEUED_BROADCASTS = 1000;
 export interface EtcdStoreOptions extends EtcdOptions {
   /** Prefix of all the cluster's keys, ending with a slash. */
   readonly prefix: string;
-  /** If true, `login` is that of etcd's root, and `open` sets up etcd's access control (see roles.ts). */
+  /** If true, `login` is that of etcd's root, and `open` may set up etcd's access control (see roles.ts). */
   readonly manageRoles?: boolean;
 }
 
@@ -112,20 +112,24 @@ export class EtcdStore implements Store {
    * processes do so concurrently, only one write succeeds. Returns null if there is no state and `createInitialState`
    * is null.
    *
-   * @throws `EtcdError`, `state-newer`
+   * @param maySetUpRoles Whether `manageRoles` applies. By default, a caller that creates no state changes nothing.
+   * @throws `EtcdError`, `etcd-shared`, `state-newer`
    */
   static async open(options: EtcdStoreOptions, createInitialState: InitialStateFactory): Promise<EtcdStore>;
   static async open(
     options: EtcdStoreOptions,
     createInitialState: InitialStateFactory | null,
+    maySetUpRoles?: boolean,
   ): Promise<EtcdStore | null>;
   static async open(
     options: EtcdStoreOptions,
     createInitialState: InitialStateFactory | null,
+    maySetUpRoles: boolean = createInitialState !== null,
   ): Promise<EtcdStore | null> {
     const store = new EtcdStore(options);
     try {
-      if (options.manageRoles) await ensureEtcdRoles(store.#gateway, options.prefix, options.login!.password);
+      if (options.manageRoles && maySetUpRoles)
+        await ensureEtcdRoles(store.#gateway, options.prefix, options.login!.password);
       await store.#readAll();
       if (store.#keyCache.cache.state === null) {
         if (!createInitialState) {
