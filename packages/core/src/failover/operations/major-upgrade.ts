@@ -100,7 +100,9 @@ export function requestUpgradeStep(
     if (to <= from) refuse(`the cluster already runs PostgreSQL ${from}`);
     const blocker = findBlocker(state, rule!.term);
     if (blocker !== null) refuse(blocker);
-    const origin = { from, fromTerm: rule!.term, oldSystemId: state.systemId!, newSystemId: undefined };
+    // Routers accept the tokens of both systems of the previous upgrade, and a dry run must not end that.
+    const systems = isDryRun && upgrade?.newSystemId ? {} : { oldSystemId: state.systemId!, newSystemId: undefined };
+    const origin = { from, fromTerm: rule!.term, ...systems };
     return beginStep(state, 'check', { ...origin, to, provider, binDir, isDryRun, fallbacks: [], warnings: [] });
   }
   const isConfirm = request.kind === 'confirm-upgrade';

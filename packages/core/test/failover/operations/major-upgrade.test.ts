@@ -179,3 +179,9 @@ it('G14: reports an upgrade as lossless, and a rollback as giving up commits', (
   expect(tenure(rolledBack)).toMatch(/since 9, when the cluster went back to PostgreSQL 17\. .* were given up/);
   expect(describeCompletedChange(findLastPrimaryChange(rolledBack)!)).toMatch(/^The rollback .* were given up/);
 });
+
+it('a dry run keeps the system identifiers of the previous upgrade, with which old tokens stay valid', () => {
+  const confirmed = completeUpgradeStep(request(completeUpgradeStep(upgraded, ALL), { kind: 'confirm-upgrade' }), ALL);
+  const { upgrade } = completeUpgradeStep(request(confirmed, { ...UPGRADE, to: 19, isDryRun: true }), ALL);
+  expect(upgrade).toMatchObject({ oldSystemId: initial.systemId, newSystemId: '99' });
+});
