@@ -5,3 +5,4 @@ export * from './copy-differences.ts';
 export * from './inherited-settings.ts';
 export * from './server-comparison.ts';
 export type * from './server-contents.ts';
+export * from './source-changes.ts';
