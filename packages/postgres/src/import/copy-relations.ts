@@ -49,12 +49,17 @@ const relationsSql = (isLogical: boolean): string => `SELECT c.oid, c.oid::regcl
  * Lists the relations whose contents a copy lacks: all after a logical copy of the schema, and the unlogged ones after
  * a physical copy. Throws the errors of withConnection.
  */
-export async function listRelations(endpoint: Endpoint, copy: 'logical' | 'physical'): Promise<readonly Relation[]> {
+export async function listRelations(
+  endpoint: Endpoint,
+  copy: 'logical' | 'physical',
+  signal?: AbortSignal,
+): Promise<readonly Relation[]> {
   // The target of a logical copy may have more keywords than the source.
-  const rows = await runStatements(endpoint, [
-    `SET quote_all_identifiers = ${copy === 'logical'}`,
-    relationsSql(copy === 'logical'),
-  ]);
+  const rows = await runStatements(
+    endpoint,
+    [`SET quote_all_identifiers = ${copy === 'logical'}`, relationsSql(copy === 'logical')],
+    signal,
+  );
   return rows.map(({ oid, name, destination = null, copyOut, copyIn }) => ({
     oid: oid!,
     name: name!,
@@ -79,7 +84,7 @@ export function withSnapshot(
   use: (from: Connection) => Promise<void>,
 ): Promise<void> {
   return withSession(source, signal, async from => {
-    await from.query(`${REFUSE_VIEWS_SQL}; SET lock_timeout = '1min'`);
+    await from.query(`${REFUSE_VIEWS_SQL}; SET lock_timeout = '1min'; SET tcp_keepalives_idle = 30`);
     await from.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
     await use(from);
   });

@@ -43,6 +43,13 @@ const READ_CHECKS: readonly DatabaseCheck[] = [
   },
 ];
 
+const WRAPPER_OWNER_CHECK: DatabaseCheck = {
+  sql: `SELECT fdwname FROM pg_foreign_data_wrapper w JOIN pg_roles r ON r.oid = fdwowner WHERE NOT rolsuper
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = w.tableoid AND objid = w.oid AND deptype = 'e')`,
+  problem: 'PostgreSQL lets only a superuser own the foreign-data wrapper',
+  advice: 'Give it to a superuser, or drop it and create it again in the copy.',
+};
+
 const FOLLOW_CHECKS: readonly DatabaseCheck[] = [
   {
     sql: `SELECT name FROM (${USER_TABLES_SQL}) t JOIN pg_class USING (oid) WHERE followed AND NOT pg_has_role(relowner, 'USAGE')`,
@@ -76,6 +83,7 @@ export async function findLogicalCopyObstacles(
 ): Promise<readonly CheckResult[]> {
   const checks = [
     ...READ_CHECKS,
+    WRAPPER_OWNER_CHECK,
     ...(followsSource ? FOLLOW_CHECKS : []),
     ...(followsSource && targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER ? [UNTRUSTED_CALLS_CHECK] : []),
   ];
@@ -93,11 +101,30 @@ export async function findLogicalCopyObstacles(
         ),
       );
   }
+  return [...obstacles, ...(await runChecks(source, reachable, checks))];
+}
+
+/** Returns an obstacle for each kind of data that the role cannot read. Throws the errors of withConnection. */
+export function findUnreadableObjects(
+  source: Endpoint,
+  databases: readonly string[],
+  signal: AbortSignal,
+): Promise<readonly CheckResult[]> {
+  return runChecks(source, databases, READ_CHECKS, signal);
+}
+
+async function runChecks(
+  source: Endpoint,
+  databases: readonly string[],
+  checks: readonly DatabaseCheck[],
+  signal?: AbortSignal,
+): Promise<readonly CheckResult[]> {
+  const obstacles: CheckResult[] = [];
   for (const { sql, problem, advice } of checks) {
     let names: readonly string[] = [];
-    for (const database of reachable)
+    for (const database of databases)
       names = names.concat(
-        (await queryColumn({ ...source, database }, sql)).map(name => `${name} (database ${database})`),
+        (await queryColumn({ ...source, database }, sql, signal)).map(name => `${name} (database ${database})`),
       );
     if (names.length > 0) obstacles.push(blockingResult(`${problem} ${formatNameList(names)}.`, advice));
   }

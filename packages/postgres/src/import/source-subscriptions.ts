@@ -89,27 +89,27 @@ const PROGRESS_SQL = `SELECT subname AS name, (SELECT remote_lsn FROM pg_replica
 export type SubscriptionProgress = readonly QueryRow[];
 
 /** Returns nothing unless the role is a superuser, because pg_dump omits subscriptions for other roles. */
-export async function readSubscriptionProgress(source: Endpoint): Promise<SubscriptionProgress> {
-  const [isSuperuser] = await queryColumn(source, "SELECT current_setting('is_superuser')");
-  return isSuperuser === 'on' ? await runStatements(source, [PROGRESS_SQL]) : [];
+export async function readSubscriptionProgress(source: Endpoint, signal?: AbortSignal): Promise<SubscriptionProgress> {
+  const [isSuperuser] = await queryColumn(source, "SELECT current_setting('is_superuser')", signal);
+  return isSuperuser === 'on' ? await runStatements(source, [PROGRESS_SQL], signal) : [];
 }
 
 /**
  * Gives the subscriptions of a logically copied database their tables and positions, as pg_upgrade does from PostgreSQL
  * 17 on. pg_dump creates a subscription without tables, and such a subscription confirms every change and applies none.
  *
- * `before` is the progress from before the last data was copied. If a subscription has advanced since, or is in the
+ * `before` and `after` are read around the copy of the last data. If a subscription has advanced, or is in the
  * middle of a table's initial sync, no position is known to match the copied rows. Such a subscription is detached from
  * its slot, so that PostgreSQL refuses to enable it. Returns the names of those subscriptions, formatted by
  * `formatSubscriptionName`. Throws connection errors.
  */
 export async function restoreSubscriptionProgress(
-  source: Endpoint,
   target: Endpoint,
   before: SubscriptionProgress,
+  after: SubscriptionProgress,
 ): Promise<readonly string[]> {
   const detached: string[] = [];
-  for (const progress of await readSubscriptionProgress(source)) {
+  for (const progress of after) {
     const { name, lsn, tables } = progress;
     const subscription = `FROM pg_subscription s, pg_database d WHERE d.oid = subdbid AND datname = current_database() AND subname = ${pg.escapeLiteral(name!)}`;
     const states = (JSON.parse(tables!) as { readonly state: string }[]).map(({ state }) => state);
@@ -129,7 +129,7 @@ export async function restoreSubscriptionProgress(
         ? restoreStatements
         : [`ALTER SUBSCRIPTION ${pg.escapeIdentifier(name!)} SET (slot_name = NONE)`]),
     ]);
-    if (!canContinue) detached.push(formatSubscriptionName({ name: name!, database: source.database! }));
+    if (!canContinue) detached.push(formatSubscriptionName({ name: name!, database: target.database! }));
   }
   return detached;
 }

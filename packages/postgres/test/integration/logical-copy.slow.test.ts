@@ -171,15 +171,15 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const copying = await follow(member);
     await member.server.fence();
     await expect(copying.ended).rejects.toThrow('the PostgreSQL of the copy has ended');
-    expect(await sql(old, LEFTOVER_OBJECTS, SHOP)).toEqual([]);
+    expect([existsSync(member.spec.paths.dataDirectory), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([false, []]);
   });
 
-  test('is aborted after a migration that rewrites rows but leaves the schema the same', async () => {
+  test('copies a table again after a migration that rewrites rows but leaves the schema the same', async () => {
     const member = await newer.member('migrated');
     const copying = await follow(member);
     await sql(old, 'ALTER TABLE "a*" ALTER id TYPE int USING id * 100', SHOP);
     copying.command = 'switch';
-    await expect(copying.ended).rejects.toThrow(`the schema of ${SHOP} changed`);
-    expect([existsSync(member.spec.paths.dataDirectory), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([false, []]);
+    await copying.ended;
+    await expectSame(member);
   });
 });

@@ -8,17 +8,17 @@ const QUERY_TIMEOUT_MS = 60_000;
 
 /**
  * Runs statements one at a time in an ordinary session, and returns the rows of the last statement. If a signal is
- * given, there is no timeout. Throws the same errors as withConnection.
+ * given, there is no default timeout. Throws the same errors as withConnection.
  */
 export async function runStatements(
   endpoint: Endpoint,
   statements: readonly string[],
   signal?: AbortSignal,
+  timeoutMs: number | null = signal ? null : QUERY_TIMEOUT_MS,
 ): Promise<readonly QueryRow[]> {
-  const timeoutOptions = signal ? { timeoutMs: null, signal } : { timeoutMs: QUERY_TIMEOUT_MS };
   return await withConnection(
     { ...endpoint, protocol: 'sql' },
-    { applicationName: 'understudy_copy', ...timeoutOptions },
+    { applicationName: 'understudy_copy', timeoutMs, ...(signal && { signal }) },
     async connection => {
       let rows: readonly QueryRow[] = [];
       for (const statement of statements) [rows = []] = await connection.query(statement);
@@ -28,8 +28,8 @@ export async function runStatements(
 }
 
 /** Runs a query and returns the values of its first column. */
-export async function queryColumn(endpoint: Endpoint, sql: string): Promise<readonly string[]> {
-  return (await runStatements(endpoint, [sql])).map(row => Object.values(row)[0] ?? '');
+export async function queryColumn(endpoint: Endpoint, sql: string, signal?: AbortSignal): Promise<readonly string[]> {
+  return (await runStatements(endpoint, [sql], signal)).map(row => Object.values(row)[0] ?? '');
 }
 
 export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{template1,${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
@@ -55,11 +55,44 @@ export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg
   ) AS followed FROM ${USER_TABLES_FROM_CLAUSE} ORDER BY 2 DESC, 1`;
 
 /**
- * Computes a hash of the catalog rows of all user columns. The hash also detects DDL that changes the data but leaves
- * the schema the same, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING.
+ * Selects the `name` and the `version` (a TableVersion as JSON) of each user table, without locking any. A table is
+ * unpublished if the publication exists, and has not contained the table ever since.
  */
-export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
-  FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM_CLAUSE})`;
+export const tableVersionsSql = (publication: string): string => `SELECT c.oid::regclass AS name, json_build_object(
+    'identity', (SELECT concat(c.oid, ' ', xmin) FROM pg_type WHERE oid = reltype), 'file', relfilenode,
+    'columns', ARRAY(SELECT json_build_object('name', attname, 'xmin', xmin, 'hasMissing', atthasmissing)
+      FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum),
+    'horizon', pg_snapshot_xmin(pg_current_snapshot())::xid,
+    'isUnpublished', EXISTS (SELECT FROM pg_publication p WHERE pubname = '${publication}'
+      AND NOT EXISTS (SELECT FROM pg_publication_rel r WHERE prrelid = c.oid AND prpubid = p.oid AND r.xmin = p.xmin))
+  ) AS version FROM ${USER_TABLES_FROM_CLAUSE}`;
+
+/** The catalogs with definitions, each with the column that shows whether a row belongs to a temporary object. */
+const DEFINITION_CATALOGS =
+  `attribute.attrelid attrdef.adrelid index.indrelid trigger.tgrelid rewrite.ev_class policy.polrelid
+  sequence.seqrelid inherits.inhrelid description.objoid seclabel.objoid statistic_ext.stxrelid foreign_table.ftrelid
+  proc.pronamespace type.typnamespace constraint.connamespace namespace enum extension event_trigger default_acl cast am
+  operator opclass opfamily amop amproc collation conversion language transform foreign_server foreign_data_wrapper
+  ts_config ts_config_map.mapcfg ts_dict ts_parser ts_template`
+    .split(/\s+/)
+    .map(entry => entry.split('.'));
+
+/** Computes a number that changes with the schema, but not with temporary tables or TRUNCATE. Locks no table. */
+export const SCHEMA_FINGERPRINT_SQL: string = `WITH temporary (id) AS (SELECT oid FROM pg_class WHERE relpersistence = 't'
+    OR relnamespace = 'pg_toast'::regnamespace UNION ALL SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_(toast_)?temp_')
+  SELECT sum(hashtextextended(version, 0)) FROM (
+    SELECT oid, (relname, relnamespace, relowner, relacl, reloptions, relam, relpersistence, relreplident, relrowsecurity, relforcerowsecurity)::text FROM pg_class
+    UNION ALL SELECT umid, m::text FROM pg_user_mappings m
+    UNION ALL SELECT subdbid, (subname, subowner, subpublications)::text FROM pg_subscription
+    ${DEFINITION_CATALOGS.map(([name, column = 'oid']) => `UNION ALL SELECT ${column}, xmin::text FROM pg_${name}`).join(' ')}
+  ) versions (id, version) WHERE NOT EXISTS (SELECT FROM temporary WHERE id = versions.id)`;
+
+/**
+ * Counts the sessions of applications. For sessions of other roles, pg_stat_activity shows an unprivileged role little
+ * more than the database and the user. backend_type is null for such a session, so the session is counted.
+ */
+export const CLIENT_SESSIONS_SQL = `SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL
+  AND coalesce(backend_type = 'client backend', true) AND application_name <> 'understudy_copy' AND usename !~ '^understudy_'`;
 
 export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";

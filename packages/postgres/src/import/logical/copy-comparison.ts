@@ -1,7 +1,7 @@
 // Names the roles, rights and objects in which a logical copy (the "target") differs from the external server (the
 // "source").
 
-import { type CopyDifference, compareCopy } from '@understudy/core/import';
+import { type CopyDifference, compareCopy, type ObjectFacts } from '@understudy/core/import';
 import { succeeds } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { runStatements } from './catalog.ts';
@@ -13,7 +13,6 @@ export class CopyComparison {
   readonly #target: Endpoint;
   readonly #signal: AbortSignal;
   readonly #reported = new Set<string>();
-  readonly #unreported: CopyDifference[] = [];
 
   constructor(source: Endpoint, target: Endpoint, signal: AbortSignal) {
     this.#source = source;
@@ -21,30 +20,37 @@ export class CopyComparison {
     this.#signal = signal;
   }
 
-  /** Compares the roles and databases, and the contents of template1, which is not copied. */
-  async compareServer(): Promise<void> {
-    const read = (endpoint: Endpoint) => readServerFacts(endpoint, this.#signal);
-    this.#add(compareCopy(await read(this.#source), await read(this.#target)));
-    const canConnect = await succeeds(runStatements({ ...this.#source, database: 'template1' }, []));
-    if (canConnect) await this.compareDatabase('template1', 'schema');
+  /**
+   * Reads the source's roles, these databases, and template1, which is not copied. The returned function compares the
+   * target with them, no longer needs the source, and returns the new differences. Large objects belong to the data,
+   * which a copy that follows the source gets only at the cutover.
+   */
+  async readSource(
+    databases: readonly string[],
+    scope: 'schema' | 'schema-and-data',
+    sourceSignal: AbortSignal,
+  ): Promise<() => Promise<readonly CopyDifference[]>> {
+    const hasTemplate = await succeeds(runStatements({ ...this.#source, database: 'template1' }, [], sourceSignal));
+    const read = async (endpoint: Endpoint, signal: AbortSignal): Promise<readonly ObjectFacts[]> => {
+      const facts: ObjectFacts[] = [];
+      for (const database of databases)
+        facts.push(await readDatabaseFacts({ ...endpoint, database }, scope !== 'schema', signal));
+      facts.push(await readServerFacts(endpoint, signal));
+      if (hasTemplate) facts.push(await readDatabaseFacts({ ...endpoint, database: 'template1' }, false, signal));
+      return facts;
+    };
+    const sourceFacts = await read(this.#source, sourceSignal);
+    return async () =>
+      (await read(this.#target, this.#signal)).flatMap((facts, i) =>
+        this.#selectNew(compareCopy(sourceFacts[i]!, facts)),
+      );
   }
 
-  /** Large objects belong to the data, which a copy that follows the source gets only at the cutover. */
-  async compareDatabase(database: string, scope: 'schema' | 'schema-and-data'): Promise<void> {
-    const read = (endpoint: Endpoint) => readDatabaseFacts({ ...endpoint, database }, scope !== 'schema', this.#signal);
-    this.#add(compareCopy(...(await Promise.all([read(this.#source), read(this.#target)]))));
-  }
-
-  /** Returns the differences that were found since the last call. */
-  takeDifferences(): readonly CopyDifference[] {
-    return this.#unreported.splice(0);
-  }
-
-  #add(differences: readonly CopyDifference[]): void {
-    for (const { change, objects: all } of differences) {
+  #selectNew(differences: readonly CopyDifference[]): readonly CopyDifference[] {
+    return differences.flatMap(({ change, objects: all }) => {
       const objects = all.filter(object => !this.#reported.has(`${object}: ${change}`));
       for (const object of objects) this.#reported.add(`${object}: ${change}`);
-      if (objects.length > 0) this.#unreported.push({ change, objects });
-    }
+      return objects.length > 0 ? { change, objects } : [];
+    });
   }
 }

@@ -63,7 +63,10 @@ export function buildImportConninfo(
     keepalives_idle: '30',
     keepalives_interval: '5',
     keepalives_count: '6',
-    options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
+    tcp_user_timeout: '60000',
+    options: ['statement_timeout=0', 'role=none', 'tcp_keepalives_idle=30', ...settings]
+      .map(setting => `-c ${setting}`)
+      .join(' '),
     ...(tls && 'mode' in tls ? sourceTlsConnectionOptions(tls) : {}),
   };
 }
@@ -85,11 +88,15 @@ const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
  */
 export class DumpProgramRunner {
   readonly #directory: string;
-  readonly #signal: AbortSignal | undefined;
+  readonly signal: AbortSignal | undefined;
 
   constructor(directory: string, signal: AbortSignal | undefined) {
     this.#directory = directory;
-    this.#signal = signal;
+    this.signal = signal;
+  }
+
+  withSignal(signal: AbortSignal): DumpProgramRunner {
+    return new DumpProgramRunner(this.#directory, signal);
   }
 
   /** Returns a dump as an SQL script. */
@@ -125,7 +132,7 @@ export class DumpProgramRunner {
     const failures = (await Promise.allSettled([dump.exited, restored])).flatMap(outcome =>
       outcome.status === 'rejected' ? [outcome.reason as Error] : [],
     );
-    this.#signal?.throwIfAborted();
+    this.signal?.throwIfAborted();
     // When one program fails, the other fails too, so report both.
     if (failures.length > 0) throw new PostgresError('clone-failed', failures.map(({ message }) => message).join('; '));
   }
@@ -142,7 +149,7 @@ export class DumpProgramRunner {
       ['--no-password', '--dbname', formatConninfo(buildImportConninfo(endpoint, settings)), ...args],
       {
         env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
-        signal: this.#signal,
+        signal: this.signal,
       },
     );
     // Ignore EPIPE: a program that stops reading reports the reason on stderr.

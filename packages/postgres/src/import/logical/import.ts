@@ -5,8 +5,14 @@
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import { join } from 'node:path';
-import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
-import { type CopyDifference, formatNameList } from '@understudy/core/import';
+import type { PostgresSettings } from '@understudy/core/cluster';
+import {
+  type CopyDifference,
+  type Definitions,
+  formatNameList,
+  listDefinitionChanges,
+  parseRolesDump,
+} from '@understudy/core/import';
 import { pollUntil, syncTree, writeFileAtomically } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
@@ -25,16 +31,16 @@ import {
   restoreSubscriptionProgress,
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
-import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
+import { CLIENT_SESSIONS_SQL, queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { CopyComparison } from './copy-comparison.ts';
 import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
+import { disableEventTriggersInDump, type EventTriggerStatements } from './event-triggers.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
-import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
-import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
-import { countClientSessions, replicateUntilCutover, waitForInitialSync } from './sync-monitor.ts';
+import { canReadRolePasswords, copyPasswords, dumpRoles } from './roles.ts';
+import { DatabaseSubscription } from './subscription.ts';
+import { LOG_SETTINGS, SyncMonitor } from './sync-monitor.ts';
 
 const PROGRESS_INTERVAL_MS = 2000;
-const MAX_LISTED_TABLES = 10;
 
 interface LogicalImportOptions {
   /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
@@ -69,7 +75,8 @@ interface ImportContext extends LogicalImportOptions {
 
 /**
  * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until
- * the cutover. On error, the member's directory is removed.
+ * the cutover. Once replication has begun, a fault of the source is an obstacle and no error. On error, the member's
+ * directory is removed.
  *
  * @throws PostgresError, or the signal's reason if aborted.
  */
@@ -115,6 +122,7 @@ function bulkLoadSettings(subscriptionCount: number, major: number): readonly st
     major >= 18 ? 'max_active_replication_origins' : 'max_replication_slots',
   ];
   return [
+    ...LOG_SETTINGS,
     'wal_receiver_timeout=10min',
     'wal_retrieve_retry_interval=1s',
     `max_worker_processes=${subscriptionCount + 16}`,
@@ -123,7 +131,7 @@ function bulkLoadSettings(subscriptionCount: number, major: number): readonly st
 }
 
 async function importDatabases(context: ImportContext): Promise<ImportResult> {
-  const { source, target, databases, programs, followOptions, onNote } = context;
+  const { source, target, databases, programs, followOptions, comparison, onNote, signal } = context;
   const { superuserRole } = context.spec.credentials;
   const rolesScript = await dumpRoles(programs, source, superuserRole);
   await programs.runScript(target, rolesScript);
@@ -134,69 +142,51 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
         `These roles are copied without their passwords, which the server does not show: ${formatNameList(logins)}. Set them with ALTER ROLE name PASSWORD`,
       );
   }
-  const progress = new Map<string, SubscriptionProgress>();
-  const recordProgress = async (database: string): Promise<void> => {
-    progress.set(database, await readSubscriptionProgress({ ...source, database }));
-  };
+  if (followOptions !== null) return await replicateDatabases(context, followOptions, rolesScript);
   const detachedSubscriptions: string[] = [];
-  const restoreProgress = async (database: string): Promise<void> => {
-    const before = progress.get(database) ?? [];
-    detachedSubscriptions.push(
-      ...(await restoreSubscriptionProgress({ ...source, database }, { ...target, database }, before)),
-    );
-  };
-  if (followOptions === null) {
-    for (const database of databases)
-      await populateAndAnalyzeDatabase(context, database, async () => {
-        await recordProgress(database);
-        await copyDatabase(context, database);
-        await restoreProgress(database);
-      });
-    await compareCompleteCopy(context);
-    return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
-  }
-  const remainingSessions = await replicateDatabases(context, {
-    ...followOptions,
-    beforeCutover: async () => {
-      await followOptions.beforeCutover();
-      // If the source does not answer, the cutover is refused afterwards.
-      for (const database of databases) await recordProgress(database).catch(() => progress.delete(database));
-    },
-  });
-  if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
-    throw createChangedDuringImportError('the list of databases');
-  if (!areDumpsEquivalent(await dumpRoles(programs, source, superuserRole), rolesScript))
-    throw createChangedDuringImportError('a role');
-  for (const database of databases) await restoreProgress(database);
-  await compareCompleteCopy(context);
-  return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
+  for (const database of databases)
+    await populateAndAnalyzeDatabase(context, database, async () => {
+      const readProgress = () => readSubscriptionProgress({ ...source, database }, signal);
+      const before = await readProgress();
+      const eventTriggers = await copyDatabase(context, database);
+      detachedSubscriptions.push(
+        ...(await restoreSubscriptionProgress({ ...target, database }, before, await readProgress())),
+      );
+      await runStatements({ ...target, database }, eventTriggers.enable);
+    });
+  const compare = await comparison.readSource(databases, 'schema-and-data', signal);
+  await context.onDifferences(await compare());
+  return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
 }
 
-async function compareCompleteCopy({ comparison, databases, onDifferences }: ImportContext): Promise<void> {
-  await comparison.compareServer();
-  for (const database of databases) await comparison.compareDatabase(database, 'schema-and-data');
-  await onDifferences(comparison.takeDifferences());
-}
-
-async function copyDatabase(context: ImportContext, database: string): Promise<void> {
+async function copyDatabase(context: ImportContext, database: string): Promise<EventTriggerStatements> {
   const [source, target] = [
     { ...context.source, database },
     { ...context.target, database },
   ];
   const { programs, signal } = context;
-  let postData: Buffer = Buffer.alloc(0);
+  let postData!: Awaited<ReturnType<typeof dumpPostData>>;
   await withSourceData(source, target, new Set(), signal, async (snapshotArgs, loadRows) => {
     // Both dumps take their locks before the long part of the copy, during which a migration may begin to wait.
-    postData = await programs.dumpBytes('pg_dump', source, [
-      ...snapshotArgs,
-      ...PORTABLE_DUMP_ARGS,
-      '--section=post-data',
-    ]);
+    postData = await dumpPostData(context, source, snapshotArgs);
     const sections = ['--section=pre-data', '--section=data'];
     await dumpAndRestoreDatabase(context, database, [...snapshotArgs, ...sections, WITHOUT_ROWS_ARG]);
     await loadRows();
   });
-  await programs.runScript(target, postData);
+  await programs.runScript(target, postData.script);
+  return postData;
+}
+
+async function copySchema(context: ImportContext, database: string): Promise<EventTriggerStatements> {
+  const postData = await dumpPostData(context, { ...context.source, database }, ['--schema-only']);
+  await dumpAndRestoreDatabase(context, database, ['--schema-only', '--section=pre-data']);
+  await context.programs.runScript({ ...context.target, database }, postData.script);
+  return postData;
+}
+
+async function dumpPostData({ programs, onNote }: ImportContext, source: Endpoint, args: readonly string[]) {
+  const script = await programs.dumpBytes('pg_dump', source, [...args, ...PORTABLE_DUMP_ARGS, '--section=post-data']);
+  return await disableEventTriggersInDump(source, script, onNote);
 }
 
 async function dumpAndRestoreDatabase(
@@ -204,10 +194,10 @@ async function dumpAndRestoreDatabase(
   database: string,
   dumpArgs: readonly string[],
 ): Promise<void> {
-  // `postgres` is the only database that already exists on the target.
+  // `postgres` is the only database that already exists on the target. Workers such as pg_cron's are connected to it.
+  if (database === 'postgres') await runStatements(target, ['DROP DATABASE postgres WITH (FORCE)']);
   await programs.dumpAndRestore({ ...source, database }, target, [
     '--create',
-    ...(database === 'postgres' ? ['--clean'] : []),
     ...((await supportsLz4(spec)) ? [] : ['--no-toast-compression']),
     ...dumpArgs,
   ]);
@@ -238,13 +228,21 @@ async function populateAndAnalyzeDatabase(
   }
 }
 
-async function replicateDatabases(context: ImportContext, followOptions: ImportStreamingOptions): Promise<number> {
-  const { spec, source, target, programs, comparison, onNote, signal } = context;
+async function replicateDatabases(
+  context: ImportContext,
+  followOptions: ImportStreamingOptions,
+  rolesScript: string,
+): Promise<ImportResult> {
+  const { spec, source, target, databases, programs, comparison, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();
+  const eventTriggers = new Map<string, EventTriggerStatements>();
+  const setEventTriggers = async (state: keyof EventTriggerStatements): Promise<void> => {
+    for (const [database, statements] of eventTriggers) await runStatements({ ...target, database }, statements[state]);
+  };
   await writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
-    for (const database of context.databases) {
+    for (const database of databases) {
       // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and
       // publication.
       const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
@@ -252,52 +250,88 @@ async function replicateDatabases(context: ImportContext, followOptions: ImportS
         source: { ...source, database },
         target: { ...target, database },
         name,
+        passfile: passfilePath(paths.passfileDirectory, 'source'),
         programs,
         targetMajor: spec.provider.version.major,
         onNote,
         signal,
       });
       subscriptions.set(name, subscription);
-      await subscription.cleanUp();
-      const deferredTables = await subscription.inspectSource();
-      if (deferredTables.length > 0) onNote(formatDeferredTables(deferredTables));
-      await dumpAndRestoreDatabase(context, database, ['--schema-only']);
-      await comparison.compareDatabase(database, 'schema');
+      await subscription.prepare(async () => void eventTriggers.set(database, await copySchema(context, database)));
     }
     // The subscriptions change rights and constraints until the cutover, so the comparison comes first.
-    await comparison.compareServer();
-    await context.onDifferences(comparison.takeDifferences());
-    for (const subscription of subscriptions.values()) {
-      await populateAndAnalyzeDatabase(context, subscription.database, async () => {
-        await subscription.subscribe(passfilePath(paths.passfileDirectory, 'source'));
-        await waitForInitialSync(subscription, paths.logFile, signal);
-      });
-    }
-    // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
-    await runStatements(target, ['CHECKPOINT'], signal);
-    followOptions.onBegin();
-    const sessions = await replicateUntilCutover(source, [...subscriptions.values()], paths.logFile, {
-      ...followOptions,
-      signal,
-    });
+    const compareSchemas = await comparison.readSource(databases, 'schema', signal);
+    await setEventTriggers('enable');
+    await context.onDifferences(await compareSchemas());
+    await setEventTriggers('disable');
+    const { compare, before, after, remainingSessions } = await followSource(
+      context,
+      followOptions,
+      [...subscriptions.values()],
+      rolesScript,
+    );
     for (const subscription of subscriptions.values()) await subscription.finish();
-    return Math.max(sessions, await countClientSessions(source));
+    const detachedSubscriptions: string[] = [];
+    for (const [i, database] of databases.entries())
+      detachedSubscriptions.push(
+        ...(await restoreSubscriptionProgress({ ...target, database }, before[i]!, after[i]!)),
+      );
+    await setEventTriggers('enable');
+    await context.onDifferences(await compare());
+    return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
   } finally {
     for (const [name, subscription] of subscriptions)
       await subscription
         .cleanUp()
         .catch((error: Error) =>
           onNote(
-            `Drop the replication slot and the publication ${name} on the old server, or the slot fills its disk. That failed here: ${error.message}`,
+            `Drop the replication slot and the publication ${name} on the old server, and inactive slots named pg_…_sync_…, or they fill its disk. That failed here: ${error.message}`,
           ),
         );
     await removePassfiles(paths.passfileDirectory);
   }
 }
 
-function formatDeferredTables(tables: readonly { readonly name: string; readonly bytes: number }[]): string {
-  const names = tables.slice(0, MAX_LISTED_TABLES).map(({ name }) => name);
-  const more = tables.length > names.length ? ` and ${tables.length - names.length} more` : '';
-  const size = formatBytes(tables.reduce((sum, { bytes }) => sum + bytes, 0));
-  return `These tables are unlogged or have no usable primary key, and are copied during the cutover (${size}): ${names.join(', ')}${more}`;
+/** Copies the rows and follows the source until a cutover succeeds. Returns the source's final state. */
+async function followSource(
+  context: ImportContext,
+  followOptions: ImportStreamingOptions,
+  subscriptions: readonly DatabaseSubscription[],
+  rolesScript: string,
+) {
+  const { spec, source, target, databases, programs, comparison } = context;
+  const toDefinitions = (roles: string, names: readonly string[]): Definitions =>
+    new Map([...parseRolesDump(roles), ...names.map(name => [`database ${name}`, []] as const)]);
+  const monitor = new SyncMonitor({
+    ...followOptions,
+    source,
+    subscriptions,
+    logFile: spec.paths.logFile,
+    signal: context.signal,
+    listServerChanges: async signal => {
+      const roles = await dumpRoles(programs.withSignal(signal), source, spec.credentials.superuserRole);
+      const names = await queryColumn(source, USER_DATABASES_SQL, signal);
+      return listDefinitionChanges(toDefinitions(rolesScript, databases), toDefinitions(roles, names));
+    },
+  });
+  for (const subscription of subscriptions)
+    await populateAndAnalyzeDatabase(context, subscription.database, () => monitor.synchronize(subscription));
+  // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
+  await runStatements(target, ['CHECKPOINT'], context.signal);
+  followOptions.onBegin();
+  return await monitor.followUntilCutover(async (copyLastData, signal) => {
+    const readWriters = async () => {
+      const progress: SubscriptionProgress[] = [];
+      for (const database of databases) progress.push(await readSubscriptionProgress({ ...source, database }, signal));
+      return { progress, sessions: Number((await queryColumn(source, CLIENT_SESSIONS_SQL, signal))[0]) };
+    };
+    await followOptions.beforeCutover();
+    const before = await readWriters();
+    await copyLastData();
+    await copyPasswords(source, target, signal);
+    const compare = await comparison.readSource(databases, 'schema-and-data', signal);
+    const after = await readWriters();
+    const remainingSessions = Math.max(before.sessions, after.sessions);
+    return { compare, before: before.progress, after: after.progress, remainingSessions };
+  });
 }

@@ -3,9 +3,11 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { PostgresError } from '@understudy/core/cluster';
+import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
-import { copyRelations, listRelations, withSnapshot } from '../copy-relations.ts';
-import { allowOwnersToLoad } from '../owner-rights.ts';
+import { copyRelations, listRelations, type Relation, withSnapshot } from '../copy-relations.ts';
+import { allowOwnersToLoad, OWNER_SQL, withLoginFor } from '../owner-rights.ts';
+import { runStatements } from './catalog.ts';
 
 /** Keeps pg_dump from dumping what `loadRows` copies. */
 export const WITHOUT_ROWS_ARG = '--exclude-table-data=*.*';
@@ -21,7 +23,7 @@ export async function withSourceData(
   signal: AbortSignal,
   use: (snapshotArgs: readonly string[], loadRows: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
-  const list = async () => (await listRelations(source, 'logical')).filter(({ oid }) => !skippedOids.has(oid));
+  const list = async () => (await listRelations(source, 'logical', signal)).filter(({ oid }) => !skippedOids.has(oid));
   const relations = await list();
   await withSnapshot(source, signal, async from => {
     // A table that is truncated or rewritten after the snapshot would look empty.
@@ -36,10 +38,27 @@ export async function withSourceData(
     // pg_dump could wait for ever behind a migration that waits for this session's locks.
     await use([`--snapshot=${snapshot!['id']}`, '--lock-wait-timeout=60000'], async () => {
       const restore = await allowOwnersToLoad(target, 'true', signal);
+      await emptyTables(target, relations, signal);
       await copyRelations(from, target, relations, signal, ({ name }, error) => {
         if (error !== null) throw new PostgresError('clone-failed', `${source.database}.${name}: ${error.message}`);
       });
       await restore();
     });
   });
+}
+
+/**
+ * Removes the rows that replication or an interrupted cutover has left in these tables. TRUNCATE is refused for a table
+ * that a foreign key refers to, and would also remove an extension's own rows.
+ */
+async function emptyTables(target: Endpoint, relations: readonly Relation[], signal: AbortSignal): Promise<void> {
+  const sql = `SELECT ${OWNER_SQL} AS owner, string_agg(format(CASE WHEN filter <> '' OR EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid)
+      THEN 'DELETE FROM ONLY %s %s' ELSE 'TRUNCATE ONLY %s' END, c.oid::regclass, filter), '; COMMIT; ') AS statements
+    FROM pg_class c LEFT JOIN (SELECT unnest(extconfig), unnest(extcondition) FROM pg_extension) e (id, filter) ON id = c.oid
+    WHERE c.oid = ANY (ARRAY[${relations.map(({ name }) => pg.escapeLiteral(name)).join()}]::regclass[])
+      AND relkind = 'r' AND pg_relation_size(c.oid) > 0 GROUP BY 1`;
+  for (const { owner, statements } of await runStatements(target, [sql], signal))
+    await withLoginFor(target, owner!, async login => {
+      await runStatements(login, [`SET ROLE ${owner}`, statements!], signal);
+    });
 }

@@ -1,18 +1,17 @@
-// Dumps the roles of the external server (the "source") for a logical import, and compares dumps to detect changes
-// during the import.
+// Dumps the roles of the external server (the "source") for a logical import.
 
 import { ROUTER_ROLE } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_ROLE } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
-import { queryColumn } from './catalog.ts';
+import { queryColumn, runStatements } from './catalog.ts';
 import type { DumpProgramRunner } from './dump-programs.ts';
 
 export const MANAGED_ROLES_PATTERN: string = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
 /** True if the role that logs in to the source can read pg_authid. Managed services usually do not allow that. */
-export async function canReadRolePasswords(source: Endpoint): Promise<boolean> {
-  return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
+export async function canReadRolePasswords(source: Endpoint, signal?: AbortSignal): Promise<boolean> {
+  return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')", signal))[0] === 't';
 }
 
 /**
@@ -22,7 +21,7 @@ export async function canReadRolePasswords(source: Endpoint): Promise<boolean> {
  * earlier version may lack it.
  */
 export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint, superuserRole: string): Promise<string> {
-  const passwordArgs = (await canReadRolePasswords(source)) ? [] : ['--no-role-passwords'];
+  const passwordArgs = (await canReadRolePasswords(source, programs.signal)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [
     '--roles-only',
     `--database=${source.database ?? 'postgres'}`,
@@ -37,10 +36,12 @@ export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint, s
 }
 
 /**
- * True if two dumps are equivalent. Ignores psql's random restrict key and the version comments. Also ignores LOGIN and
- * CONNECTION LIMIT, which operators change to lock a role out for the cutover.
+ * Gives the target's roles the source's current passwords, if those are readable. The operator could not undo a change
+ * of a password, because each verifier has its own salt.
  */
-export function areDumpsEquivalent(a: string, b: string): boolean {
-  const ignored = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
-  return a.replaceAll(ignored, '') === b.replaceAll(ignored, '');
+export async function copyPasswords(source: Endpoint, target: Endpoint, signal: AbortSignal): Promise<void> {
+  if (!(await canReadRolePasswords(source, signal))) return;
+  const sql = `SELECT format('ALTER ROLE "%s" PASSWORD %L', replace(rolname, '"', '""'), rolpassword) FROM pg_authid
+    WHERE rolname !~ '^(pg_.*|${target.user}|${MANAGED_ROLES_PATTERN})$'`;
+  await runStatements(target, await queryColumn(source, sql, signal), signal);
 }

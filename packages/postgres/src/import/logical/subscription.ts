@@ -3,22 +3,23 @@
 // at the cutover, when the application switches to the target.
 
 import { PostgresError } from '@understudy/core/cluster';
+import { type Definitions, listDefinitionChanges, parseSchemaDump } from '@understudy/core/import';
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
 import { formatConninfo } from '../../client/conninfo.ts';
 import { UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { allowOwnersToLoad, DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
 import {
-  COLUMNS_DIGEST_SQL,
   constraintsThatBlockImportSql,
   POPULATED_MATVIEWS_SQL,
   queryColumn,
   runStatements,
-  USER_TABLES_SQL,
+  SCHEMA_FINGERPRINT_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
+import { FollowedTables } from './followed-tables.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
-import { areDumpsEquivalent } from './roles.ts';
+import { Obstacle, querySource, START_AGAIN } from './obstacles.ts';
 
 /** The options for replicating one database. `source` and `target` identify that database on each side. */
 export interface SubscriptionOptions {
@@ -26,6 +27,8 @@ export interface SubscriptionOptions {
   readonly target: Endpoint;
   /** The name of the publication, the slot and the subscription. */
   readonly name: string;
+  /** The path of a file with the source's password. */
+  readonly passfile: string;
   readonly programs: DumpProgramRunner;
   /** The target's major version. */
   readonly targetMajor: number;
@@ -55,83 +58,93 @@ export const FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER = 16;
 /** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
 export class DatabaseSubscription {
   readonly #options: SubscriptionOptions;
-  #schemaDump = '';
-  #columnsDigest: string | undefined;
-  #publishedTables: readonly string[] = [];
-  #publishedOids: ReadonlySet<string> = new Set();
+  readonly #tables: FollowedTables;
+  #state: 'new' | 'running' | 'stopped' = 'new';
+  #schema: Definitions = new Map();
+  #lastComparison: { readonly fingerprint: string; readonly changes: readonly string[] } = {
+    fingerprint: '',
+    changes: [],
+  };
+  /** The target's replication origin and the version of the publication's catalog row, once both exist. */
+  #created: { readonly origin: string; readonly publicationVersion: string } | null = null;
+  #targetSystemId = '';
   #restoreRestrictions: (() => Promise<unknown>) | undefined;
-  #unpublishedTables: readonly string[] = [];
-  #addConstraintStatements: readonly string[] = [];
+  /** The statement that restores each dropped constraint. */
+  readonly #droppedConstraints = new Set<string>();
+  readonly #truncatedReferrers = new Set<string>();
+  #populatedViews: readonly string[] = [];
 
   constructor(subscriptionOptions: SubscriptionOptions) {
     this.#options = subscriptionOptions;
+    this.#tables = new FollowedTables(subscriptionOptions);
   }
 
   get database(): string {
     return this.#options.source.database!;
   }
 
-  /** The slot's name, or null if the database has no table that can be published. */
-  get slotName(): string | null {
-    return this.#publishedTables.length > 0 ? this.#options.name : null;
+  get isStarted(): boolean {
+    return this.#state !== 'new';
   }
 
-  /**
-   * Records the source's schema and tables. Call this before copying the schema. Returns the tables that cannot be
-   * published, largest first.
-   */
-  async inspectSource(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
-    const { source } = this.#options;
-    [this.#columnsDigest] = await queryColumn(source, COLUMNS_DIGEST_SQL);
-    this.#schemaDump = await this.#dumpSchema();
-    const tables = await runStatements(source, [USER_TABLES_SQL]);
-    const unreadableTable = tables.find(table => table['hidden'] === 't');
-    if (unreadableTable)
-      throw new PostgresError(
-        'clone-failed',
-        `the role cannot read all rows of ${source.database}.${unreadableTable['name']}: it needs SELECT, and BYPASSRLS where there are policies`,
-      );
-    this.#unpublishedTables = tables.filter(({ followed }) => followed !== 't').map(({ name }) => name!);
-    this.#publishedTables = tables.filter(({ followed }) => followed === 't').map(({ name }) => name!);
-    this.#publishedOids = new Set(tables.filter(({ followed }) => followed === 't').map(({ oid }) => oid!));
-    return tables
-      .filter(({ followed }) => followed !== 't')
-      .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
+  /** The slot's name. Null before `start`, and if the database has no table that can be published. */
+  get slotName(): string | null {
+    return this.#created && this.#options.name;
+  }
+
+  /** Records the source's schema and tables, and calls `copySchema`. Throws `clone-failed` if it cannot follow. */
+  async prepare(copySchema: () => Promise<void>): Promise<void> {
+    const { target, targetMajor, signal } = this.#options;
+    await this.cleanUp();
+    await this.#tables.inspect(signal);
+    this.#lastComparison = { fingerprint: await this.#readFingerprint(signal), changes: [] };
+    this.#schema = await this.#dumpSchema(signal);
+    await copySchema();
+    // It is unknown whether the target has such a change, so undoing it might not help.
+    const [change] = await this.listChanges(false, signal);
+    if (change) throw new PostgresError('clone-failed', `the schema changed as the copy began: ${change}. Start again`);
+    if (this.#tables.followed.size > 0 && targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER)
+      await this.#assertNoUntrustedCalls();
+    const [systemId] = await queryColumn(target, 'SELECT system_identifier FROM pg_control_system()');
+    this.#targetSystemId = String(BigInt.asUintN(64, BigInt(systemId!)));
   }
 
   /**
    * Creates the publication and the subscription, unless no table can be published. First drops the target's
-   * constraints that would block the import, and lets the owners load their tables; `finish` restores both.
-   * Creating the subscription blocks until the transactions that are open on the source have ended. `passfile` is the
-   * path of a file with the source's password.
+   * constraints that would block the import, and lets the owners load their tables. Blocks until the transactions that
+   * are open on the source have ended. Can be repeated after a failure.
    */
-  async subscribe(passfile: string): Promise<void> {
-    const { source, target, name, targetMajor, onNote, signal } = this.#options;
-    const constraints = await runStatements(target, [constraintsThatBlockImportSql(this.#unpublishedTables)]);
-    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
-    this.#addConstraintStatements = constraints.map(({ add }) => add!);
-    this.#restoreRestrictions = await allowOwnersToLoad(target, 'true', signal);
-    if (this.slotName === null) return;
-    if (targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER) await this.#assertNoUntrustedCalls();
-    await runStatements(
-      source,
-      [`CREATE PUBLICATION ${name} FOR TABLE ${this.#publishedTables.map(table => `ONLY ${table}`).join(', ')}`],
-      signal,
-    );
+  async start(signal: AbortSignal): Promise<void> {
+    await this.#dropBlockingConstraints();
+    this.#restoreRestrictions ??= await allowOwnersToLoad(this.#options.target, 'true', this.#options.signal);
+    if (this.#tables.followed.size > 0) await this.#subscribe(signal);
+    this.#state = 'running';
+  }
+
+  async #subscribe(signal: AbortSignal): Promise<void> {
+    const { source, target, name, passfile, onNote } = this.#options;
+    await this.cleanUp();
+    await this.#dropSubscription();
+    const tables = [...this.#tables.followed.keys()].map(table => `ONLY ${table}`);
+    await runStatements(source, [`CREATE PUBLICATION ${name} FOR TABLE ${tables.join(', ')}`], signal);
+    const publicationVersion = await this.#readPublicationVersion(signal);
     const conninfo = pg.escapeLiteral(formatConninfo({ ...buildImportConninfo(source, PUBLISHER_SETTINGS), passfile }));
     const slowTimer = setTimeout(
       onNote,
       SLOW_SUBSCRIBE_WARNING_MS,
       'The copy waits for transactions that are open on the old server: see pg_stat_activity and pg_prepared_xacts there',
     );
-    await runStatements(
+    const [row] = await runStatements(
       target,
       [
         DISABLE_TRIGGERS_SQL,
-        `CREATE SUBSCRIPTION ${name} CONNECTION ${conninfo} PUBLICATION ${name} WITH (streaming = off)`,
+        `CREATE SUBSCRIPTION ${name} CONNECTION ${conninfo} PUBLICATION ${name} WITH (streaming = off, enabled = off)`,
+        `SELECT 'pg_' || oid AS origin FROM pg_subscription WHERE subname = '${name}'`,
       ],
       signal,
     ).finally(() => clearTimeout(slowTimer));
+    await this.#alter('ENABLE');
+    this.#created = { origin: row!['origin']!, publicationVersion };
   }
 
   async #assertNoUntrustedCalls(): Promise<void> {
@@ -151,28 +164,79 @@ export class DatabaseSubscription {
     );
   }
 
-  /**
-   * A schema check that is cheap enough to run periodically. Throws `clone-unverified` if any column has changed on the
-   * source.
-   */
-  async assertColumnsUnchanged(): Promise<void> {
-    if ((await queryColumn(this.#options.source, COLUMNS_DIGEST_SQL))[0] !== this.#columnsDigest)
-      throw this.#schemaChangedError();
+  /** Returns a text that changes whenever the subscription receives something. */
+  async readLastReceiptTime(): Promise<string> {
+    const { target, name } = this.#options;
+    return (
+      await queryColumn(target, `SELECT last_msg_receipt_time FROM pg_stat_subscription WHERE subname = '${name}'`)
+    ).join();
   }
 
   /**
-   * Completes the import after the subscription has caught up. Drops the subscription, copies sequences, large objects
-   * and the unpublished tables, restores triggers and constraints, and refreshes materialized views. Throws
-   * `clone-unverified` if the schema has changed.
+   * Lists the changes to the source's schema, and leaves tables whose rows may differ to the cutover. pg_dump locks
+   * every table, so it runs only if the catalog has changed or `forcesDump` is set. Throws an Obstacle if the
+   * publication was altered.
    */
-  async finish(): Promise<void> {
-    const { source, target, name, programs, signal } = this.#options;
-    // Stop replication before the sequences are copied. Otherwise a row could arrive later with an ID beyond the copied
-    // sequence's value, and the sequence would hand out that ID again.
-    await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
-    await this.assertColumnsUnchanged();
-    if (!areDumpsEquivalent(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
-    await withSourceData(source, target, this.#publishedOids, signal, async (snapshotArgs, loadRows) => {
+  async listChanges(forcesDump: boolean, signal: AbortSignal): Promise<readonly string[]> {
+    const suffix = ` (database ${this.database})`;
+    if (this.#created && this.#created.publicationVersion !== (await this.#readPublicationVersion(signal)))
+      throw new Obstacle(
+        `may have withheld changes, because the publication ${this.#options.name}${suffix} was altered or dropped: ${START_AGAIN}`,
+      );
+    await this.#tables.deferChanged(signal);
+    await this.#unsubscribeDeferredTables();
+    const fingerprint = await this.#readFingerprint(signal);
+    if (forcesDump || fingerprint !== this.#lastComparison.fingerprint)
+      this.#lastComparison = {
+        fingerprint,
+        changes: listDefinitionChanges(this.#schema, await this.#dumpSchema(signal)),
+      };
+    return this.#lastComparison.changes.map(change => change + suffix);
+  }
+
+  /** Removes the cause of a worker's error in the target's log, if it is this subscription's and that is possible. */
+  async repair(error: string): Promise<void> {
+    const { source, target, name, signal } = this.#options;
+    // After a lost link, the WAL sender of the old connection holds the slot until the source notices the loss.
+    const pid = new RegExp(`slot "${name}" is active for PID (\\d+)`).exec(error)?.[1];
+    const slotSql = `FROM pg_replication_slots WHERE slot_name = '${name}' AND active_pid = ${pid}`;
+    if (pid) await querySource(source, `SELECT pg_terminate_backend(active_pid) ${slotSql}`, signal);
+    if (!new RegExp(`replication origin "${this.#created?.origin}["_]`).test(error)) return;
+    // A replicated TRUNCATE omits partitioned tables and those that are not synced yet, so their foreign keys block it.
+    const referrer = /^0A000 .*\n.* Table "(.*)" references /.exec(error)?.[1];
+    if (referrer) {
+      const sql = `SELECT oid::regclass FROM pg_class WHERE relname = ${pg.escapeLiteral(referrer)}`;
+      for (const table of await queryColumn(target, sql)) this.#truncatedReferrers.add(table);
+      await this.#dropBlockingConstraints();
+    }
+    await this.#tables.passFailedChange(error);
+    await this.#unsubscribeDeferredTables();
+  }
+
+  /** Stops applying changes, until `resume`. */
+  async stop(): Promise<void> {
+    this.#state = 'stopped';
+    await this.#alter('DISABLE');
+    await this.#terminateWorkers();
+  }
+
+  /** Continues after a cutover that has failed. Otherwise does nothing. */
+  async resume(): Promise<void> {
+    if (this.#state !== 'stopped') return;
+    await this.#dropBlockingConstraints();
+    await this.#alter('ENABLE');
+    this.#state = 'running';
+  }
+
+  /** Copies sequences, large objects and deferred tables after `stop`, and restores constraints. Can be repeated. */
+  async copyRemainder(signal: AbortSignal): Promise<void> {
+    const { source, target } = this.#options;
+    const programs = this.#options.programs.withSignal(signal);
+    // One transaction could not lock all large objects.
+    const unlinkSql = "SELECT format('SELECT lo_unlink(%s)', oid) FROM pg_largeobject_metadata";
+    await runStatements(target, await queryColumn(target, unlinkSql, signal), signal);
+    const followedOids = new Set([...this.#tables.followed.values()].map(({ oid }) => oid));
+    await withSourceData(source, target, followedOids, signal, async (snapshotArgs, loadRows) => {
       await programs.dumpAndRestore(source, target, [
         ...snapshotArgs,
         '--data-only',
@@ -181,32 +245,84 @@ export class DatabaseSubscription {
       ]);
       await loadRows();
     });
+    this.#populatedViews = await queryColumn(source, POPULATED_MATVIEWS_SQL, signal);
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...this.#droppedConstraints], this.#options.signal).catch(
+      (error: Error) => {
+        throw new Obstacle(
+          `has rows that violate a constraint in the copy (${error.message}): stop everything that writes there, or correct the rows`,
+        );
+      },
+    );
+  }
+
+  /** Completes the database after `copyRemainder`. This cannot be undone, and does not need the source. */
+  async finish(): Promise<void> {
+    const { target, signal } = this.#options;
+    await this.#dropSubscription();
+    await this.#tables.dropPlaceholders();
     await this.#restoreRestrictions?.();
     await runStatements(
       target,
-      [
-        DISABLE_TRIGGERS_SQL,
-        ...this.#addConstraintStatements,
-        ...this.#unpublishedTables.map(table => `ANALYZE ${table}`),
-      ],
+      this.#tables.deferred.map(table => `ANALYZE ${table}`),
       signal,
     );
-    await this.#refreshMaterializedViews(await queryColumn(source, POPULATED_MATVIEWS_SQL));
+    await this.#refreshMaterializedViews(this.#populatedViews);
   }
 
-  /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
+  /** Removes the slots and the publication of this import, or of an earlier one that was killed. */
   async cleanUp(): Promise<void> {
-    const { source, target, name } = this.#options;
-    // DROP SUBSCRIPTION also drops the slots of tables that are still syncing. Errors are ignored, because the target
-    // database may not exist yet.
-    await runStatements(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
-    const slotFromSql = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
+    const { source, name } = this.#options;
+    // A worker would create its slot again. Errors are ignored, because the target may not exist yet, or have ended.
+    await this.#alter('DISABLE')
+      .then(() => this.#terminateWorkers())
+      .catch(() => undefined);
+    // ReplicationSlotNameForTablesync in tablesync.c names the slots of the initial sync.
+    const slotsSql = `FROM pg_replication_slots WHERE slot_name ~ '^(${name}|pg_[0-9]+_sync_[0-9]+_${this.#targetSystemId})$' AND database = current_database()`;
+    const publications = await querySource(source, `SELECT oid FROM pg_publication WHERE pubname = '${name}'`);
     await runStatements(source, [
-      `SELECT pg_terminate_backend(active_pid, 10000) ${slotFromSql}`,
-      `SELECT pg_drop_replication_slot(slot_name) ${slotFromSql}`,
+      `SELECT pg_terminate_backend(active_pid, 10000) ${slotsSql}`,
+      `SELECT pg_drop_replication_slot(slot_name) ${slotsSql}`,
+      ...publications.map(() => `DROP PUBLICATION ${name}`),
     ]);
-    if ((await queryColumn(source, `SELECT oid FROM pg_publication WHERE pubname = '${name}'`)).length > 0)
-      await runStatements(source, [`DROP PUBLICATION ${name}`]);
+  }
+
+  /** Alters the subscription if it exists, and then runs the other statements. */
+  async #alter(action: string, ...statements: readonly string[]): Promise<void> {
+    const { target, name } = this.#options;
+    if ((await queryColumn(target, `SELECT oid FROM pg_subscription WHERE subname = '${name}'`)).length > 0)
+      await runStatements(target, [DISABLE_TRIGGERS_SQL, `ALTER SUBSCRIPTION ${name} ${action}`, ...statements]);
+  }
+
+  /** Without a slot, DROP SUBSCRIPTION does not need the source. */
+  #dropSubscription(): Promise<void> {
+    return this.#alter('SET (slot_name = NONE)', `DROP SUBSCRIPTION ${this.#options.name}`);
+  }
+
+  /** Also ends a CREATE SUBSCRIPTION that was abandoned while it waited for the source. */
+  async #terminateWorkers(): Promise<void> {
+    const { target, name } = this.#options;
+    await runStatements(target, [
+      `SELECT pg_terminate_backend(pid, 60000) FROM (SELECT pid FROM pg_stat_subscription WHERE subname = '${name}'
+        UNION SELECT pid FROM pg_stat_activity WHERE query ^@ 'CREATE SUBSCRIPTION ${name} ') workers`,
+    ]);
+  }
+
+  /** A new worker skips the changes of a table that is not in pg_subscription_rel. */
+  async #unsubscribeDeferredTables(): Promise<void> {
+    if (this.#created === null || this.#tables.deferred.length === 0) return;
+    const tables = `ARRAY[${this.#tables.deferred.map(table => pg.escapeLiteral(table)).join()}]::regclass[]`;
+    const sql = `DELETE FROM pg_subscription_rel WHERE srsubstate = 'r' AND srrelid = ANY (${tables}) RETURNING 1`;
+    if ((await queryColumn(this.#options.target, sql)).length === 0) return;
+    await this.#terminateWorkers();
+    await this.#dropBlockingConstraints();
+  }
+
+  async #dropBlockingConstraints(): Promise<void> {
+    const { target, signal } = this.#options;
+    const tables = [...this.#tables.deferred, ...this.#truncatedReferrers];
+    const constraints = await runStatements(target, [constraintsThatBlockImportSql(tables)], signal);
+    for (const { add } of constraints) this.#droppedConstraints.add(add!);
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)], signal);
   }
 
   /**
@@ -236,19 +352,18 @@ export class DatabaseSubscription {
    * Dumps the source's schema. The dump omits the settings and privileges of the database itself, because operators
    * change those to lock the application out before the cutover.
    */
-  #dumpSchema(): Promise<string> {
-    return this.#options.programs.dump('pg_dump', this.#options.source, ['--schema-only', '--no-publications']);
+  async #dumpSchema(signal: AbortSignal): Promise<Definitions> {
+    const { programs, source } = this.#options;
+    const args = ['--schema-only', '--no-publications', '--no-tablespaces'];
+    return parseSchemaDump(await programs.withSignal(signal).dump('pg_dump', source, args));
   }
 
-  #schemaChangedError(): PostgresError {
-    return createChangedDuringImportError(`the schema of ${this.#options.source.database}`);
+  async #readFingerprint(signal: AbortSignal): Promise<string> {
+    return JSON.stringify(await runStatements(this.#options.source, ['SET jit = off', SCHEMA_FINGERPRINT_SQL], signal));
   }
-}
 
-/** Returns the error for a change on the source that logical replication does not carry. */
-export function createChangedDuringImportError(changedObject: string): PostgresError {
-  return new PostgresError(
-    'clone-unverified',
-    `${changedObject} changed during the copy, and logical replication does not carry that. Start again, and run no migration until the cutover`,
-  );
+  async #readPublicationVersion(signal: AbortSignal): Promise<string> {
+    const { source, name } = this.#options;
+    return (await queryColumn(source, `SELECT xmin FROM pg_publication WHERE pubname = '${name}'`, signal)).join();
+  }
 }

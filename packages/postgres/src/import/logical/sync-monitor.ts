@@ -1,163 +1,250 @@
-// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover. The "source" is
-// the external server being imported, and the "target" is the local server that subscribes to it.
+// Watches a logical import from the initial table sync to the cutover. The "source" is the external server, and the
+// "target" is the local server that subscribes to it. No fault of the source ends the import: the fault is reported as
+// an obstacle until it ends or the operator gives up.
 
-import { type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
+import { type Lsn, parseLsn } from '@understudy/core/cluster';
+import { formatNameList } from '@understudy/core/import';
 import { monotonicMs, pollUntil } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
-import { readLogSize, readLogTail } from '../../instance/log-file.ts';
-import { queryColumn, runStatements } from './catalog.ts';
+import { readLogFromOffset, rotateLog } from '../../instance/log-file.ts';
+import { findUnreadableObjects } from '../preconditions.ts';
+import { runStatements } from './catalog.ts';
+import { describeFailure, isOutage, Obstacle, querySource, START_AGAIN, withSourceWatchdog } from './obstacles.ts';
 import type { DatabaseSubscription } from './subscription.ts';
 
-const POLL_MS = 200;
-const CHECK_INTERVAL_MS = 1000;
-const SCHEMA_CHECK_INTERVAL_MS = 10_000;
-/**
- * PostgreSQL retries a failing subscription forever. The import gives up after the subscription has failed without
- * progress for this long.
- */
-const STALL_TIMEOUT_MS = 60_000;
+const POLL_MS = 100;
+const STATUS_INTERVAL_MS = 1000;
+/** The pause between two comparisons of the definitions. It is at least five times as long as the last comparison. */
+const COMPARISON_PAUSE_MS = 5000;
+/** pg_dump holds other locks while it waits for one, so a periodic comparison gives way early. */
+const LOCK_TIMEOUTS_MS = { periodic: 500, requested: 10_000 };
+/** A cutover is refused if a subscription that is behind receives nothing for this long. */
+const STALL_TIMEOUT_MS = 30_000;
+/** A subscription counts as failing after this many equal errors without progress. PostgreSQL retries every second. */
+const FAILURE_COUNT = 4;
+const MAX_FAILURES = 1000;
 
-/**
- * Detects a stalled subscription. Errors in the target's log distinguish a failing subscription from one that is merely
- * busy.
- */
-class StallDetector {
-  readonly #logFile: string;
-  #lastProgress: { readonly progress: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
+/** The target's settings that let the monitor find the errors of background workers in the log. */
+export const LOG_SETTINGS: readonly string[] = [
+  'log_destination=stderr',
+  'log_error_verbosity=default',
+  'log_line_prefix=%m [%p] %e %q%u@%d ',
+];
+const WORKER_ERROR = /(?<=^[^\t[]+\[\d+\] )\w{5} ERROR: .*(?:\n(?:\t|.* (?:DETAIL|HINT|CONTEXT): ).*)*/gm;
 
-  constructor(logFile: string) {
-    this.#logFile = logFile;
+interface SyncMonitorOptions extends ImportStreamingOptions {
+  readonly source: Endpoint;
+  readonly subscriptions: readonly DatabaseSubscription[];
+  readonly logFile: string;
+  /** Lists the changes to the source's roles and databases. */
+  readonly listServerChanges: (signal: AbortSignal) => Promise<readonly string[]>;
+  readonly signal: AbortSignal;
+}
+
+/** The methods throw only if the signal is aborted. */
+export class SyncMonitor {
+  readonly #options: SyncMonitorOptions;
+  #comparison: { readonly obstacle: string | null; readonly dueAtMs: number } = { obstacle: null, dueAtMs: 0 };
+  #failures: { readonly progress: unknown; readonly atMs: number; readonly error: string }[] = [];
+  #lostSlot: string | undefined;
+  #logOffset: number | null = null;
+
+  constructor(options: SyncMonitorOptions) {
+    this.#options = options;
+  }
+
+  /** Creates a subscription, and waits until the initial sync of its tables is complete. */
+  async synchronize(subscription: DatabaseSubscription): Promise<void> {
+    const { source, onObstacle, signal } = this.#options;
+    const advance = async (): Promise<true | null> => {
+      if (!subscription.isStarted)
+        await withSourceWatchdog(source, LOCK_TIMEOUTS_MS.requested, signal, async stepSignal => {
+          // Publishing a table that has lost its key would make the application's updates fail.
+          assertNoChanges(await subscription.listChanges(false, stepSignal));
+          await subscription.start(stepSignal);
+        });
+      const remaining = await subscription.countUnsyncedTables();
+      await this.#observe(remaining);
+      return remaining === 0 || null;
+    };
+    const report = (error: unknown): null => {
+      onObstacle(describeFailure(error, signal));
+      return null;
+    };
+    await pollForever(() => advance().catch(report), STATUS_INTERVAL_MS, signal);
   }
 
   /**
-   * Records `progress`, which is any value that changes whenever the subscription advances. Throws `clone-failed` if
-   * the subscription has stalled.
+   * Follows the source until `cutOver` succeeds, and returns its result. `cutOver` is called for each real request that
+   * passes the checks, and must be repeatable. `copyLastData` stops the subscriptions once the target has all data.
    */
-  async throwIfStalled(progress: unknown): Promise<void> {
-    if (this.#lastProgress !== null && progress === this.#lastProgress.progress) {
-      if (monotonicMs() - this.#lastProgress.atMs < STALL_TIMEOUT_MS) return;
-      const errors = (await readLogTail(this.#logFile, this.#lastProgress.logOffset)).match(/(?<=ERROR: +)\S.*/g) ?? [];
-      if (errors.length > 1)
-        throw new PostgresError('clone-failed', `logical replication keeps failing: ${errors.at(-1)}`);
+  followUntilCutover<T>(cutOver: (copyLastData: () => Promise<void>, signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { source, subscriptions, getCommand, onLag, onObstacle, onCutoverRefused, signal } = this.#options;
+    let dueAtMs = 0;
+    const poll = async (): Promise<T | null> => {
+      const isRequested = getCommand() !== 'follow';
+      if (!isRequested && monotonicMs() < dueAtMs) return null;
+      try {
+        for (const subscription of subscriptions) await subscription.resume();
+        if (isRequested)
+          return await withSourceWatchdog(source, LOCK_TIMEOUTS_MS.requested, signal, async stepSignal => {
+            await this.#checkCutover(stepSignal);
+            onObstacle(null);
+            return this.#options.answerDryRun?.()
+              ? null
+              : await cutOver(() => this.#copyLastData(stepSignal), stepSignal);
+          });
+        onLag(await this.#observe());
+      } catch (error) {
+        const reason = describeFailure(error, signal);
+        if (isRequested) await onCutoverRefused(reason);
+        else {
+          onLag(null);
+          onObstacle(reason);
+        }
+      }
+      dueAtMs = monotonicMs() + STATUS_INTERVAL_MS;
+      return null;
+    };
+    return pollForever(poll, POLL_MS, signal);
+  }
+
+  async #checkCutover(signal: AbortSignal): Promise<void> {
+    const { source, subscriptions } = this.#options;
+    this.#comparison = { ...this.#comparison, dueAtMs: 0 };
+    await this.#readStatus();
+    await this.#compare(true, signal);
+    const [unreadable] = await findUnreadableObjects(
+      source,
+      subscriptions.map(({ database }) => database),
+      signal,
+    );
+    if (unreadable) throw new Obstacle(`hides data. ${unreadable.message} ${unreadable.action?.slice(0, -1)}`);
+    await this.#catchUp(signal);
+  }
+
+  async #copyLastData(signal: AbortSignal): Promise<void> {
+    const { subscriptions } = this.#options;
+    await this.#catchUp(signal);
+    // Replication stops before the sequences are copied. Otherwise a row could arrive later with an ID beyond the
+    // copied sequence's value, and the sequence would hand out that ID again.
+    for (const subscription of subscriptions) await subscription.stop();
+    await this.#compare(false, signal);
+    for (const subscription of subscriptions) await subscription.copyRemainder(signal);
+  }
+
+  /** Waits until the target has everything that the source has committed by now. */
+  async #catchUp(signal: AbortSignal): Promise<void> {
+    const { source, subscriptions, onLag } = this.#options;
+    // The message's position is past every commit so far, including unflushed ones.
+    const markerSql = "SELECT pg_logical_emit_message(true, 'understudy', 'switch') AS lsn";
+    const [marker] = await runStatements(source, ['SET synchronous_commit = local', markerSql], signal);
+    let last = { progress: '', atMs: monotonicMs() };
+    const hasArrived = async (): Promise<true | null> => {
+      const { confirmedLsn, lagBytes, slowestSlot, obstacle } = await this.#readStatus(0);
+      onLag(lagBytes);
+      if (obstacle !== null) throw new Obstacle(obstacle);
+      const slowest = subscriptions.find(({ slotName }) => slotName === slowestSlot);
+      if (slowest === undefined || confirmedLsn >= parseLsn(marker!['lsn']!)) return true;
+      const progress = `${confirmedLsn} ${await slowest.readLastReceiptTime()}`;
+      if (progress !== last.progress) last = { progress, atMs: monotonicMs() };
+      if (monotonicMs() - last.atMs < STALL_TIMEOUT_MS) return null;
+      throw new Obstacle(
+        `has changes in ${slowest.database}, and none has arrived for ${STALL_TIMEOUT_MS / 1000} s: try again when the copy has caught up`,
+      );
+    };
+    await pollForever(hasArrived, POLL_MS, signal);
+  }
+
+  async #compare(forcesDump: boolean, signal: AbortSignal): Promise<void> {
+    const { subscriptions, listServerChanges } = this.#options;
+    assertNoChanges(await listServerChanges(signal));
+    const changes: (readonly string[])[] = [];
+    for (const subscription of subscriptions) changes.push(await subscription.listChanges(forcesDump, signal));
+    assertNoChanges(changes.flat());
+  }
+
+  /** Reports the current obstacle, and returns the lag in bytes. */
+  async #observe(unsyncedTables?: number): Promise<number> {
+    const { source, onObstacle, signal } = this.#options;
+    const { lagBytes, obstacle } = await this.#readStatus(COMPARISON_PAUSE_MS, unsyncedTables);
+    const startedAtMs = monotonicMs();
+    if (startedAtMs >= this.#comparison.dueAtMs) {
+      const error = await withSourceWatchdog(source, LOCK_TIMEOUTS_MS.periodic, signal, stepSignal =>
+        this.#compare(false, stepSignal),
+      ).catch((failure: Error) => failure);
+      if (isOutage(error)) throw error;
+      const isLocked = error instanceof Obstacle && error.cause === 'lock';
+      this.#comparison = {
+        obstacle: isLocked ? this.#comparison.obstacle : error ? describeFailure(error, signal) : null,
+        dueAtMs: monotonicMs() + Math.max(COMPARISON_PAUSE_MS, 5 * (monotonicMs() - startedAtMs)),
+      };
     }
-    this.#lastProgress = { progress, atMs: monotonicMs(), logOffset: await readLogSize(this.#logFile) };
+    onObstacle(this.#comparison.obstacle ?? obstacle);
+    return lagBytes;
+  }
+
+  /** Reads the slots, and throws if one is lost. Prepared transactions are an obstacle from `preparedAgeMs` on. */
+  async #readStatus(
+    preparedAgeMs = 0,
+    unsyncedTables?: number,
+  ): Promise<{ confirmedLsn: Lsn; lagBytes: number; slowestSlot: string | undefined; obstacle: string | null }> {
+    const { source, subscriptions, signal } = this.#options;
+    const names = subscriptions.flatMap(({ slotName }) => slotName ?? []);
+    const rows = await querySource(
+      source,
+      `SELECT slot_name, coalesce(confirmed_flush_lsn, lsn) AS confirmed, greatest(lsn - confirmed_flush_lsn, 0) AS lag,
+          (SELECT min(format('%L in %s', gid, database)) FROM pg_prepared_xacts WHERE ${preparedAgeMs} = 0 OR prepared < now() - interval '${preparedAgeMs} ms') AS prepared
+        FROM pg_current_wal_lsn() lsn LEFT JOIN pg_replication_slots ON slot_name = ANY ('{${names.join()}}') AND wal_status <> 'lost' ORDER BY 2`,
+      signal,
+    ).catch((error: unknown) => {
+      // The subscriptions' errors during an outage say nothing about the time after it.
+      [this.#failures, this.#logOffset] = [[], null];
+      throw error;
+    });
+    // A new slot of the same name would not have the missed changes.
+    this.#lostSlot ??= names.find(name => !rows.some(row => row['slot_name'] === name));
+    if (this.#lostSlot)
+      throw new Obstacle(`has lost the replication slot ${this.#lostSlot}, and with it changes: ${START_AGAIN}`);
+    const { slot_name: slot, confirmed, lag, prepared } = rows[0]!;
+    const failure = await this.#handleWorkerErrors(unsyncedTables ?? confirmed);
+    const obstacle = prepared
+      ? `has prepared transactions, such as ${prepared}, which a logical copy cannot take over: commit them or roll them back`
+      : failure &&
+        `cannot be followed, because logical replication keeps failing (${failure}): remove the cause. If that does not help, ${START_AGAIN}`;
+    return { confirmedLsn: parseLsn(confirmed!), lagBytes: Number(lag), slowestSlot: slot ?? undefined, obstacle };
+  }
+
+  /** Returns the last error while it keeps recurring at its pace and `progress` stays the same. */
+  async #handleWorkerErrors(progress: unknown): Promise<string | null> {
+    const { logFile, subscriptions } = this.#options;
+    const { text, endOffset } = await readLogFromOffset(logFile, this.#logOffset);
+    this.#logOffset = endOffset;
+    await rotateLog(logFile);
+    const errors = [...new Set(text.match(WORKER_ERROR))];
+    // If a repair fails, the worker's error recurs and is reported.
+    for (const error of errors) for (const each of subscriptions) await each.repair(error).catch(() => undefined);
+    const nowMs = monotonicMs();
+    const added = [...new Set(errors.map(error => /ERROR: +(.*)/.exec(error)![1]!))].map(error => ({
+      progress,
+      atMs: nowMs,
+      error,
+    }));
+    this.#failures = [...this.#failures, ...added].filter(each => each.progress === progress).slice(-MAX_FAILURES);
+    const last = this.#failures.at(-1);
+    const first = this.#failures.filter(({ error }) => error === last?.error).at(-FAILURE_COUNT);
+    return first && last && nowMs - last.atMs < last.atMs - first.atMs ? last.error : null;
   }
 }
 
-/** Waits until the initial sync of all tables is complete. Throws `clone-failed`, or the signal's reason if aborted. */
-export async function waitForInitialSync(
-  subscription: DatabaseSubscription,
-  logFile: string,
-  signal: AbortSignal,
-): Promise<void> {
-  const stallDetector = new StallDetector(logFile);
-  const checkProgress = async (): Promise<true | null> => {
-    const remaining = await subscription.countUnsyncedTables();
-    await stallDetector.throwIfStalled(remaining);
-    return remaining === 0 || null;
-  };
-  await pollUntil(checkProgress, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
+function assertNoChanges(changes: readonly string[]): void {
+  if (changes.length > 0)
+    throw new Obstacle(
+      `has changes that logical replication does not carry: ${formatNameList(changes)}. Undo them there, and repeat them after the cutover. If they cannot be undone, ${START_AGAIN}`,
+    );
 }
 
-/**
- * Waits until the cutover is requested and the target has received everything that the source had committed by then.
- * Returns the number of client sessions still open on the source. Throws `clone-failed`, `clone-unverified`, or the
- * signal's reason if aborted.
- */
-export async function replicateUntilCutover(
-  source: Endpoint,
-  subscriptions: readonly DatabaseSubscription[],
-  logFile: string,
-  options: ImportStreamingOptions,
-): Promise<number> {
-  const { onLag, beforeCutover, onCutoverRefused, signal, getCommand } = options;
-  const slots = subscriptions.flatMap(({ slotName }) => slotName ?? []);
-  const stallDetector = new StallDetector(logFile);
-  let cutover: { readonly lsn: Lsn; readonly sessions: number } | null = null;
-  let checkedAtMs = Number.NEGATIVE_INFINITY;
-  let schemaCheckedAtMs = monotonicMs();
-  const checkProgress = async (isCutoverRequested: boolean): Promise<number | null> => {
-    const { lsn, confirmedLsn, sessions, prepared } = await readSourceStatus(source, slots);
-    onLag(Number(lsn > confirmedLsn ? lsn - confirmedLsn : 0n));
-    await stallDetector.throwIfStalled(confirmedLsn);
-    if (monotonicMs() - schemaCheckedAtMs > SCHEMA_CHECK_INTERVAL_MS) {
-      for (const subscription of subscriptions) await subscription.assertColumnsUnchanged();
-      schemaCheckedAtMs = monotonicMs();
-    }
-    if (!isCutoverRequested) return null;
-    if (prepared > 0)
-      return refuseCutover(
-        'has prepared transactions, which a logical copy cannot take over: commit them or roll them back',
-      );
-    if (cutover === null) {
-      if (options.answerDryRun?.()) return null;
-      await beforeCutover();
-      cutover = { lsn: await emitWalMarker(source), sessions };
-    }
-    return confirmedLsn >= cutover.lsn ? Math.max(sessions, cutover.sessions) : null;
-  };
-  const refuseCutover = async (reason: string): Promise<null> => {
-    cutover = null;
-    await onCutoverRefused(reason);
-    return null;
-  };
-  const poll = async (): Promise<number | null> => {
-    const isCutoverRequested = getCommand() !== 'follow';
-    if (!isCutoverRequested && monotonicMs() - checkedAtMs < CHECK_INTERVAL_MS) return null;
-    checkedAtMs = monotonicMs();
-    return await checkProgress(isCutoverRequested).catch(async (error: unknown) => {
-      if (!(error instanceof PostgresError) || error.code.startsWith('clone-')) throw error;
-      onLag(null);
-      // Pass a new value to reset the stall timer. Subscription errors while the source is unreachable do not count as
-      // a stall.
-      await stallDetector.throwIfStalled(checkedAtMs);
-      return isCutoverRequested
-        ? refuseCutover(
-            `does not answer (${error.message}), and a logical copy needs it for its sequences: start it again`,
-          )
-        : null;
-    });
-  };
-  return (await pollUntil(poll, {
-    intervalMs: POLL_MS,
-    timeoutMs: Number.POSITIVE_INFINITY,
-    ...(signal && { signal }),
-  }))!;
-}
-
-export async function countClientSessions(source: Endpoint): Promise<number> {
-  return (await readSourceStatus(source, [])).sessions;
-}
-
-/**
- * Writes a logical message to the WAL and returns its position, which is past every commit so far, including unflushed
- * ones.
- */
-async function emitWalMarker(source: Endpoint): Promise<Lsn> {
-  const [lsn = ''] = await queryColumn(source, "SELECT pg_logical_emit_message(true, 'understudy', 'switch')");
-  return parseLsn(lsn);
-}
-
-/**
- * Returns the source's WAL position, the lowest LSN confirmed by any of `slots`, and the numbers of client sessions and
- * prepared transactions. Throws `clone-failed` if a slot is missing or lost.
- */
-async function readSourceStatus(
-  source: Endpoint,
-  slots: readonly string[],
-): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
-  // For sessions of other roles, pg_stat_activity shows an unprivileged role little more than the database and the
-  // user. backend_type is null for such a session, so the session is counted as a client.
-  const [row] = await runStatements(source, [
-    `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
-        (SELECT count(*) FROM pg_prepared_xacts) AS prepared,
-        (SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL AND coalesce(backend_type = 'client backend', true)
-          AND application_name <> 'understudy_copy' AND usename !~ '^understudy_') AS sessions
-      FROM pg_replication_slots WHERE slot_name = ANY ('{${slots.join()}}') AND wal_status <> 'lost'`,
-  ]);
-  const { lsn, held, sessions, prepared, slots: foundSlotCount } = row!;
-  if (Number(foundSlotCount) < slots.length)
-    throw new PostgresError('clone-failed', 'the server has lost the replication slot of the copy: start again');
-  return { lsn: parseLsn(lsn!), confirmedLsn: parseLsn(held!), sessions: Number(sessions), prepared: Number(prepared) };
+async function pollForever<T>(probe: () => Promise<T | null>, intervalMs: number, signal: AbortSignal): Promise<T> {
+  return (await pollUntil(probe, { intervalMs, timeoutMs: Number.POSITIVE_INFINITY, signal }))!;
 }

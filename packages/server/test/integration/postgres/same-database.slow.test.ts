@@ -27,7 +27,7 @@ import {
   restoreSubscriptionProgress,
 } from '../../../../postgres/src/import/source-subscriptions.ts';
 import { requestImportCutover } from '../../../src/cluster-dir/import-cutover-file.ts';
-import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
+import { type ClusterPaths, clusterPaths } from '../../../src/cluster-dir/paths.ts';
 import type { ProgressListener } from '../../../src/cluster-dir/progress.ts';
 import { findOrInstallPostgres, UnfitInstallationError } from '../../../src/provision/binaries.ts';
 import { inspectImportSource, planImport } from '../../../src/provision/import-checks.ts';
@@ -67,7 +67,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
   /** Copies the server and starts the copy. With `beforeSwitch`, follows the server, calls it, and cuts over. */
   async function copy(
     member: TestMember,
-    beforeSwitch?: () => Promise<unknown>,
+    beforeSwitch?: (paths: ClusterPaths) => Promise<unknown>,
     endpoint = endpointOf(old),
   ): Promise<string> {
     const paths = clusterPaths(`${member.spec.paths.memberDirectory}-cluster`);
@@ -80,7 +80,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     const plan = await planImport(source, member.spec, {}, context);
     const cutOver = async (): Promise<void> => {
       await until('the copy follows', async () => existsSync(paths.importCutoverFile));
-      await beforeSwitch?.();
+      await beforeSwitch?.(paths);
       requestImportCutover(paths, 'switch');
     };
     await Promise.all([importExternalServer(member.spec, source, plan, context), beforeSwitch && cutOver()]);
@@ -154,9 +154,15 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
 
   test('enables the subscriptions of the old server again if the switch fails', async () => {
     await subscribe();
-    const migrate = (): Promise<unknown> => sql(old, 'CREATE VIEW v AS SELECT', 'shop');
-    await expect(copy(await sandboxes.embedded.member('new'), migrate)).rejects.toThrow('the schema of shop changed');
-    expect(await sql(old, 'SELECT subenabled FROM pg_subscription')).toEqual([{ subenabled: true }]);
+    // Only the cutover loads this row, and the newer version rejects it.
+    await sql(old, "CREATE TABLE keyless (CHECK (version() ~ 'SQL 15')); INSERT INTO keyless DEFAULT VALUES");
+    const said = await copy(await sandboxes.embedded.member('new'), async paths => {
+      requestImportCutover(paths, 'switch');
+      await until('the refusal', () => existsSync(paths.importCutoverFile));
+      expect(await sql(old, 'SELECT subenabled FROM pg_subscription')).toEqual([{ subenabled: true }]);
+      await sql(old, 'DELETE FROM keyless');
+    });
+    expect(said).toMatch(/there was no cutover: .*keyless_check/);
   });
 
   test('a subscription that has advanced during a dump cannot be enabled', async () => {
@@ -166,7 +172,9 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     await publish(1);
     await waitForPrices(old, 2);
     await sql(old, 'ALTER SUBSCRIPTION s DISABLE', 'shop');
-    expect(await restoreSubscriptionProgress(shop, shop, before)).toEqual(['s (database shop)']);
+    expect(await restoreSubscriptionProgress(shop, before, await readSubscriptionProgress(shop))).toEqual([
+      's (database shop)',
+    ]);
     await expect(sql(old, 'ALTER SUBSCRIPTION s ENABLE', 'shop')).rejects.toThrow('slot name');
   });
 

@@ -1,0 +1,272 @@
+import { once } from 'node:events';
+import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import {
+  CREDENTIALS,
+  connect,
+  createSandbox,
+  sql,
+  startPrimary,
+  type TestMember,
+} from '../../../../test/support/postgres-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
+import { until } from '../../../../test/support/wait.ts';
+import type { ImportStreamingOptions } from '../../src/datadir/import-streaming.ts';
+import { runLogicalImport } from '../../src/import/logical/import.ts';
+
+const tables = (...names: string[]): string =>
+  names
+    .map(name => `CREATE TABLE ${name} (id serial PRIMARY KEY, n int); INSERT INTO ${name} (n) VALUES (1), (2);`)
+    .join('');
+const CONTENT = `SELECT oid::regclass::text, query_to_xml(format('SELECT * FROM %s t ORDER BY t', oid::regclass), true, true, '')::text
+    FROM pg_class WHERE relkind IN ('r', 'm') AND oid > 16383
+  UNION ALL SELECT sequencename, last_value::text FROM pg_sequences
+  UNION ALL SELECT conname, convalidated::text FROM pg_constraint WHERE contype IN ('c', 'f') AND oid > 16383
+  UNION ALL SELECT oid::text, lo_get(oid)::text FROM pg_largeobject_metadata
+  UNION ALL SELECT rolname, rolpassword FROM pg_authid WHERE rolname = 'app' ORDER BY 1`;
+const LEFTOVERS = 'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication';
+
+/** A link that drops everything silently from the first request that contains `failsAt`. */
+async function startLink(port: number) {
+  const [clients, servers] = [new Set<Socket>(), new Set<Socket>()];
+  const listener = createServer(client => {
+    const server = createConnection(port, '127.0.0.1');
+    clients.add(client.on('error', () => undefined));
+    servers.add(server.on('error', () => undefined));
+    client.on('data', bytes => {
+      link.isDown ||= link.failsAt !== null && bytes.includes(link.failsAt);
+      if (!link.isDown) server.write(bytes);
+    });
+    server.on('data', bytes => link.isDown || client.write(bytes)).on('close', () => client.end());
+    client.on('close', () => clients.delete(client) && server.end());
+  }).listen(0, '127.0.0.1');
+  await once(listener, 'listening');
+  const link = {
+    port: (listener.address() as AddressInfo).port,
+    isDown: false,
+    failsAt: null as string | null,
+    /** Only the clients learn that their connections are lost. */
+    restore(): void {
+      for (const client of clients) client.destroy();
+      clients.clear();
+      [link.isDown, link.failsAt] = [false, null];
+    },
+  };
+  onTestFinished(() => {
+    for (const socket of [...clients, ...servers]) socket.destroy();
+    listener.close();
+  });
+  return link;
+}
+
+async function start({ server }: TestMember): Promise<void> {
+  await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  await server.waitUntilReady(60_000);
+}
+
+/** Starts a source with this schema, and a copy of it. */
+async function startCopy(schema: string, { follows = true, hasCron = false } = {}) {
+  const [older, newer] = [await createSandbox('system'), await createSandbox(hasCron ? 'system' : 'embedded')];
+  onTestFinished(() => older.close().then(() => newer.close()));
+  const settings = hasCron ? { shared_preload_libraries: 'pg_cron', 'cron.max_running_jobs': '0' } : {};
+  const [old, member] = [await older.member('old', 30, { operatorSettings: settings }), await newer.member('new')];
+  await startPrimary(old);
+  await sql(old, schema);
+  const link = await startLink(old.spec.settings.port);
+  const giveUp = new AbortController();
+  const notes: string[] = [];
+  let obstacle: string | null = null;
+  let hasBegun = false;
+  let request: { readonly isDryRun: boolean; readonly resolve: (answer: string) => void } | null = null;
+  const answer = (text: string): true => {
+    request?.resolve(text);
+    request = null;
+    return true;
+  };
+  const followOptions: ImportStreamingOptions = {
+    onBegin: () => (hasBegun = true),
+    onLag: () => undefined,
+    onObstacle: reason => (obstacle = reason),
+    getCommand: () => (request ? 'switch' : 'follow'),
+    answerDryRun: () => request!.isDryRun && answer('allowed'),
+    beforeCutover: async () => undefined,
+    onCutoverRefused: async reason => void answer(reason),
+  };
+  const source = { host: '127.0.0.1', port: link.port, database: 'postgres', password: CREDENTIALS.superuser };
+  const ended = runLogicalImport(member.spec, source, {
+    pgDumpDirectory: older.provider.binDirectory,
+    inheritedSettings: settings,
+    followOptions: follows ? followOptions : null,
+    onCopySize: () => undefined,
+    onNote: note => notes.push(note),
+    onDifferences: async () => undefined,
+    signal: giveUp.signal,
+  }).then(() => 'done');
+  const abort = async (): Promise<void> => {
+    giveUp.abort();
+    await ended.catch(() => undefined);
+  };
+  ended.catch(() => undefined);
+  onTestFinished(abort);
+  const waitFor = (what: string, poll: () => unknown) =>
+    Promise.race([ended, until(what, poll, 60_000, () => `${obstacle}`)]);
+  const ask = (isDryRun: boolean) =>
+    Promise.race([ended, new Promise<string>(resolve => (request = { isDryRun, resolve }))]);
+  return {
+    old,
+    member,
+    link,
+    notes,
+    abort,
+    run: async (...statements: string[]) => {
+      for (const statement of statements) await sql(old, statement);
+    },
+    begun: () => waitFor('the copy', () => hasBegun),
+    reports: (pattern: RegExp | null) =>
+      waitFor(`the obstacle ${pattern}`, () => pattern?.test(obstacle ?? '') ?? obstacle === null),
+    dryRun: () => ask(true),
+    cutOver: () => ask(false),
+    expectSameAfterCutover: async () => {
+      expect(await ask(false)).toBe('done');
+      await start(member);
+      expect(await sql(member, CONTENT)).toEqual(await sql(old, CONTENT));
+      expect(await sql(old, LEFTOVERS)).toEqual([]);
+    },
+  };
+}
+
+describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () => {
+  test('G15: keeps following every table after maintenance and a restart', async () => {
+    const copy = await startCopy(`${tables('a', 'b', 'c')} ALTER TABLE a ADD x int DEFAULT 1, ADD y int DEFAULT 2;
+      CREATE TABLE parts (id int PRIMARY KEY REFERENCES c) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parts DEFAULT;
+      CREATE MATERIALIZED VIEW m AS TABLE a; CREATE ROLE app PASSWORD 'a'; GRANT SELECT ON a TO app, pg_monitor`);
+    await copy.begun();
+    await copy.run(
+      'ALTER TABLE b ALTER n SET NOT NULL; ALTER TABLE b ALTER n DROP NOT NULL',
+      'VACUUM (FULL, ANALYZE)',
+      'REINDEX TABLE CONCURRENTLY a',
+      'CLUSTER b USING b_pkey; TRUNCATE c CASCADE; REFRESH MATERIALIZED VIEW m; CREATE TEMP TABLE t ()',
+      "REVOKE SELECT ON a FROM app; GRANT SELECT ON a TO app; ALTER ROLE app PASSWORD 'b'",
+    );
+    expect(await copy.dryRun()).toBe('allowed');
+    await copy.old.server.fence();
+    await copy.reports(/does not answer/);
+    expect(await copy.cutOver()).toMatch(/does not answer/);
+    await start(copy.old);
+    await copy.reports(null);
+    await copy.run('INSERT INTO b (n) VALUES (3)');
+    await copy.expectSameAfterCutover();
+    expect(copy.notes).toEqual([]);
+  });
+
+  test('names each obstacle and refuses the cutover, until the obstacle is removed', async () => {
+    const copy = await startCopy(tables('a'));
+    await copy.begun();
+    for (const [change, reason, undo] of [
+      ['CREATE INDEX i ON a (n)', /new index i in public/, 'DROP INDEX i'],
+      ['ALTER TABLE a ADD x int; UPDATE a SET x = 1, n = 7', /table a .*x integer/, 'ALTER TABLE a DROP x'],
+      ['GRANT SELECT ON a TO PUBLIC', /privileges on TABLE a/, 'REVOKE SELECT ON a FROM PUBLIC'],
+      ['CREATE ROLE r', /new role r/, 'DROP ROLE r'],
+      ['CREATE DATABASE d', /new database d/, 'DROP DATABASE d'],
+    ] as const) {
+      await copy.run(change);
+      await copy.reports(reason);
+      expect(await copy.dryRun()).toMatch(reason);
+      expect(await copy.cutOver()).toMatch(reason);
+      await copy.run(undo);
+      await copy.reports(null);
+    }
+    const holder = await connect(copy.old);
+    await holder.query('BEGIN; LOCK a');
+    expect(await copy.dryRun()).toMatch(/process \d+ keeps locked/);
+    await holder.end();
+    await copy.expectSameAfterCutover();
+    expect(copy.notes).toEqual([]);
+  });
+
+  test('has the right rows after migrations that leave the same definitions', async () => {
+    const copy = await startCopy(`${tables(...'abcdefg')} ALTER TABLE f ADD CONSTRAINT small CHECK (n < 9);
+      CREATE TABLE child (id int PRIMARY KEY REFERENCES a); INSERT INTO child VALUES (1)`);
+    await copy.begun();
+    const publication = (await sql(copy.old, 'TABLE pg_publication'))[0]!['pubname'] as string;
+    await copy.run(
+      'ALTER TABLE a ALTER n TYPE int USING n * 100',
+      'VACUUM FULL a',
+      'ALTER TABLE b DROP n; ALTER TABLE b ADD n int',
+      `DROP TABLE c; ${tables('c')} UPDATE c SET n = 5`,
+      'ALTER TABLE d RENAME n TO m; UPDATE d SET m = 5; ALTER TABLE d RENAME m TO n',
+      'ALTER TABLE e RENAME TO other; UPDATE other SET n = 5; ALTER TABLE other RENAME TO e',
+      'ALTER TABLE f DROP CONSTRAINT small; UPDATE f SET n = 9; UPDATE f SET n = 5; ALTER TABLE f ADD CONSTRAINT small CHECK (n < 9)',
+      `ALTER PUBLICATION ${publication} DROP TABLE g; UPDATE g SET n = 5; ALTER PUBLICATION ${publication} ADD TABLE g`,
+    );
+    await copy.expectSameAfterCutover();
+  });
+
+  test('G18: continues after a link is lost silently at each stage', async () => {
+    const copy =
+      await startCopy(`${tables('a', 'b')} CREATE TABLE keyless (id int REFERENCES b); INSERT INTO keyless VALUES (1);
+      SELECT lo_from_bytea(7000, 'a')`);
+    for (const request of ['CREATE_REPLICATION_SLOT', 'TO STDOUT']) {
+      copy.link.failsAt = request;
+      await until(request, () => copy.link.isDown);
+      if (request === 'TO STDOUT') await copy.reports(/does not answer/);
+      copy.link.restore();
+    }
+    await copy.begun();
+    for (const request of ['TO STDOUT', 'large objects of']) {
+      copy.link.failsAt = request;
+      expect(await copy.cutOver()).toMatch(/does not answer/);
+      copy.link.restore();
+      await copy.run("INSERT INTO a (n) VALUES (3); SELECT lo_put(7000, 0, 'b')");
+    }
+    await copy.expectSameAfterCutover();
+  });
+
+  test('names a failing table sync and a changed publication, and leaves no slot when it is given up', async () => {
+    const copy = await startCopy(`${tables('a')} ALTER TABLE a ADD CONSTRAINT old CHECK (version() ~ 'SQL 15')`);
+    await copy.reports(/keeps failing .*"old"/);
+    const publication = (await sql(copy.old, 'TABLE pg_publication'))[0]!['pubname'] as string;
+    await copy.run(`ALTER PUBLICATION ${publication} SET (publish = 'insert')`);
+    await copy.reports(/publication .* was altered.* start again/);
+    await copy.abort();
+    expect(await sql(copy.old, LEFTOVERS)).toEqual([]);
+  });
+
+  test('refuses the cutover after its slot is lost, even if the slot is created again', async () => {
+    const copy = await startCopy(tables('a'));
+    await copy.begun();
+    copy.link.isDown = true;
+    await copy.run(
+      'SELECT pg_terminate_backend(active_pid, 60000), pg_drop_replication_slot(slot_name) FROM pg_replication_slots',
+    );
+    copy.link.restore();
+    await copy.reports(/lost the replication slot/);
+    await copy.run("SELECT pg_create_logical_replication_slot(pubname, 'pgoutput') FROM pg_publication");
+    expect(await copy.cutOver()).toMatch(/lost the replication slot/);
+  });
+
+  test.runIf(has('pg_cron')).each([false, true])(
+    'G16: takes pg_cron and event triggers, and fires none (follows: %s)',
+    async follows => {
+      const trigger = (
+        name: string,
+        called: string,
+      ): string => `CREATE EVENT TRIGGER ${name} ON ddl_command_end EXECUTE FUNCTION ${called}();
+      ALTER EVENT TRIGGER ${name} ENABLE ALWAYS; COMMENT ON EVENT TRIGGER ${name} IS 'kept';`;
+      const body = `RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN ASSERT current_setting('wal_receiver_timeout') <> '10min', 'fired in the copy'; END $$`;
+      const copy = await startCopy(
+        `${tables('a')} CREATE MATERIALIZED VIEW m AS TABLE a; CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 30 2 *', 'SELECT 1');
+      CREATE FUNCTION provided() ${body}; ${trigger('a', 'provided')} CREATE ROLE admin SUPERUSER; SET ROLE admin;
+      CREATE FUNCTION own() ${body}; ${trigger('b', 'provided')} ${trigger('"ç"', 'own')} ALTER ROLE admin NOSUPERUSER`,
+        { follows, hasCron: true },
+      );
+      await copy.expectSameAfterCutover();
+      const triggers = await sql(
+        copy.member,
+        "SELECT concat_ws(' ', evtname, evtenabled, evtowner::regrole) AS t FROM pg_event_trigger ORDER BY evtname",
+      );
+      expect(triggers.map(({ t }) => t)).toEqual(['a A postgres', 'b A postgres', 'ç D postgres']);
+      expect(copy.notes).toEqual([expect.stringContaining('ALTER EVENT TRIGGER "ç" ENABLE ALWAYS')]);
+    },
+  );
+});
