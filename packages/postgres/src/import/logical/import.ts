@@ -2,8 +2,6 @@
 // cluster up to date by logical replication until the cutover. Logical import is used across major versions, and for
 // hosted servers that allow no base backup.
 
-import { createHash } from 'node:crypto';
-import { hostname } from 'node:os';
 import { join } from 'node:path';
 import type { PostgresSettings } from '@understudy/core/cluster';
 import {
@@ -25,6 +23,7 @@ import { supportsLz4 } from '../../inspection/installation-support.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { withLocalServer } from '../local-server.ts';
 import type { ImportResult } from '../result.ts';
+import { importSlotName } from '../source-slots.ts';
 import {
   listSubscriptions,
   readSubscriptionProgress,
@@ -243,9 +242,7 @@ async function replicateDatabases(
   await writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of databases) {
-      // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and
-      // publication.
-      const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
+      const name = importSlotName(paths.dataDirectory, database);
       const subscription = new DatabaseSubscription({
         source: { ...source, database },
         target: { ...target, database },

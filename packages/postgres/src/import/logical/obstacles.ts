@@ -8,7 +8,7 @@ import { runStatements } from './catalog.ts';
 const ANSWER_TIMEOUT_MS = 10_000;
 const WATCHDOG_INTERVAL_MS = 500;
 
-export const START_AGAIN = 'give up this copy and start again';
+export const START_AGAIN = 'give up this copy with `understudy destroy` and start again';
 
 /** The message continues a sentence that begins with the source's name, and includes the remedy. */
 export class Obstacle extends Error {}
