@@ -6,7 +6,6 @@ export {
   choosePostgresOsAccount,
   findAccount,
   type OsAccount,
-  runAsAccountSync,
   SERVICE_ACCOUNTS,
 } from './account.ts';
 export { replaceFile, syncDirectory } from './atomic-file.ts';
