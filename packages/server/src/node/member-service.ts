@@ -145,7 +145,7 @@ export async function superviseMember(
   };
   // Comparing with what etcd holds also repairs a failed write and an expired lease.
   const settingsTimer = setInterval(() => {
-    void supervisor.adoptPolicy();
+    void supervisor.storeAgreedPolicy();
     const report = supervisor.settingsReport;
     if (!isDeepStrictEqual(report, remoteSettings.get(name)))
       store.publishTopicMessage(SETTINGS_TOPIC, name, report).catch(() => undefined);

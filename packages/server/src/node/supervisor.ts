@@ -37,7 +37,7 @@ import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings, reportProcessSettings, resolveSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
-import { adoptPolicy, listNamedPolicy, withClusterTimings } from '../settings/policy.ts';
+import { listNamedPolicy, withAgreedPolicy, withClusterTimings } from '../settings/policy.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
@@ -194,7 +194,7 @@ export class Supervisor {
     const { store, remoteRouters, ports } = this.#options;
     try {
       await this.#startApi();
-      await this.adoptPolicy();
+      await this.storeAgreedPolicy();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       await this.#runtimeFileWrites.put();
       if (remoteRouters === null) await this.#startRouter();
@@ -283,16 +283,16 @@ export class Supervisor {
   }
 
   /** Stores the policy on which the files agree. Never rejects; the next call repeats a failed attempt. */
-  async adoptPolicy(): Promise<void> {
+  async storeAgreedPolicy(): Promise<void> {
     const { store, localMember } = this.#options;
     const { revision, state } = store.current;
-    const next = adoptPolicy(
+    const next = withAgreedPolicy(
       state,
       localMember ? this.#listProcessSettings() : { all: listNamedPolicy('all', this.#configured) },
     );
     if (next === state) return;
     const result = await store.compareAndSwap(revision, next).catch(() => null);
-    if (result?.kind === 'conflict') await this.adoptPolicy();
+    if (result?.kind === 'conflict') await this.storeAgreedPolicy();
     if (result?.kind !== 'done') return;
     const changes = Object.entries(next.settings!.adopted!).filter(
       ([key, text]) => state.settings?.adopted?.[key] !== text,
@@ -341,7 +341,7 @@ export class Supervisor {
       return this.#configured.settings;
     });
     this.#readSettings = readSettings;
-    await this.adoptPolicy();
+    await this.storeAgreedPolicy();
     await this.#router?.reload(cause);
   }
 

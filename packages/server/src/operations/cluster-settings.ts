@@ -23,7 +23,7 @@ import { affectsResults, findMissingLibraries, readCurrentSettings } from '@unde
 import pg from 'pg';
 import type { OperationResult, SettingsController } from '../api/facade.ts';
 import type { MemberStatus, SettingsResponse } from '../api/types.ts';
-import { adoptPolicy } from '../settings/policy.ts';
+import { withAgreedPolicy } from '../settings/policy.ts';
 import {
   checkAgainstCluster,
   checkDurabilityChange,
@@ -116,7 +116,7 @@ export class ClusterSettingsController implements SettingsController {
     const changesDurability = keys.some(key => getSettingScope(key).applies === 'by-command');
     const running = (): readonly MemberId[] => this.#runningMembers.map(({ id }) => id);
     const update = (state: ClusterState): ClusterState => {
-      const next = adoptPolicy(withSharedChanges(state, changes, configuredSettings()), processSettings());
+      const next = withAgreedPolicy(withSharedChanges(state, changes, configuredSettings()), processSettings());
       const limits = this.#runningMembers.flatMap(({ limits }) => limits?.running['max_connections'] ?? []);
       const settings = withSharedSettings(configuredSettings(), next.settings);
       checkAgainstCluster(Object.keys(withoutResets(changes)), settings, next, Math.min(...limits));

@@ -17,7 +17,7 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
-import { adoptPolicy, listNamedPolicy } from '../settings/policy.ts';
+import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { announceWaitingMember } from '../store/etcd/waiting-members.ts';
@@ -89,7 +89,7 @@ export async function planBootstrap(
       buildMemberSpec(config),
     );
     // A waiting proxy starts with the timings of this first state.
-    return adoptPolicy(state, { [name]: listNamedPolicy('members', config) });
+    return withAgreedPolicy(state, { [name]: listNamedPolicy('members', config) });
   };
   // If etcd fails at the last moment, the data must not be fetched again.
   let initialState: Promise<ClusterState> | undefined;

@@ -17,7 +17,7 @@ import {
 } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { createMemberSpec } from '../cluster-dir/members.ts';
-import { adoptPolicy, listNamedPolicy, mayMoveArchive, type NamedPolicy } from '../settings/policy.ts';
+import { listNamedPolicy, mayMoveArchive, type NamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { configureDurability } from '../settings/shared.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
@@ -78,7 +78,7 @@ function withMemberPolicy(
   const own = listNamedPolicy('members', config);
   const members = statefulSets ? { all: own } : { ...Object.fromEntries(others), [name]: own };
   return {
-    ...adoptPolicy(state, members),
+    ...withAgreedPolicy(state, members),
     archive: mayMoveArchive(state, members) ? resolveArchiveSpec(state.archive, settings) : state.archive,
     ...(statefulSets && { durability: configureDurability(state, settings, Object.keys(settings)) }),
   };

@@ -63,13 +63,13 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     }
     const { applies, isShared } = getSettingScope(key);
     const ownSource = (applies === 'at-once' ? current : started).sources.get(key) ?? 'default';
-    const isAdopted = key in (state?.settings?.adopted ?? {});
-    const isOfCluster = applies === 'by-command' || isAdopted;
+    const isFromFiles = key in (state?.settings?.adopted ?? {});
+    const isOfCluster = applies === 'by-command' || isFromFiles;
     const source = key in (state?.settings?.values ?? {}) ? 'config set' : isOfCluster ? 'cluster' : ownSource;
     const awaitsRestart = applies === 'after-restart' && differs(key, inForce, wanted);
     // An operator who removes a line expects the default, but the cluster keeps the value.
     // Stale reads would go unnoticed, so the consistency is reported even after a restart.
-    const mayBeRemoved = isAdopted && (started.sources.has(key) || key === 'consistency');
+    const mayBeRemoved = isFromFiles && (started.sources.has(key) || key === 'consistency');
     const isConfigured = !isShared || current.sources.has(key) || mayBeRemoved;
     const disagrees = awaitsRestart || (isConfigured && differs(key, inForce, current.settings));
     if (source !== 'default' || disagrees || key in actual || differs(key, inForce, DEFAULT_SETTINGS))

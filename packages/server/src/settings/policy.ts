@@ -43,7 +43,7 @@ export function listNamedPolicy(role: ProcessSettings['role'], { settings, sourc
  *
  * @param processes By name. The name `all` stands for every member.
  */
-export function adoptPolicy(state: ClusterState, processes: Readonly<Record<string, NamedPolicy>>): ClusterState {
+export function withAgreedPolicy(state: ClusterState, processes: Readonly<Record<string, NamedPolicy>>): ClusterState {
   const { version = 0, values = {}, adopted: before = {} } = state.settings ?? {};
   const adopted = { ...before };
   for (const key of POLICY_KEYS) {

@@ -98,7 +98,7 @@ export function configureDurability(
 /** Stores the changes, whose names must be keys. A reset returns to the value of `configured`. Throws `bad-setting`. */
 export function withSharedChanges(state: ClusterState, changes: SettingChanges, configured: Settings): ClusterState {
   const { version = 0, values: before = {}, adopted: kept = {} } = state.settings ?? {};
-  // A reset ends the value of `config set`, or else the one that was adopted from the files.
+  // A reset ends the value of `config set`, or else the one that was taken from the files.
   const adopted = Object.fromEntries(Object.entries(kept).filter(([key]) => changes[key] !== null || key in before));
   const checked = Object.entries(changes).map(([key, text]) => [key, checkChange(key as SettingKey, text, before)]);
   const values = withoutResets({ ...before, ...Object.fromEntries(checked) });

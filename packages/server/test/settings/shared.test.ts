@@ -2,7 +2,7 @@ import { type ClusterState, DEFAULT_SETTINGS, type SettingChanges, withSettings 
 import { expect, test } from 'vitest';
 import { DEFAULT_RULE } from '../../../core/test/failover/view-builder.ts';
 import { describeUnappliedSettings, reportProcessSettings } from '../../src/settings/changes.ts';
-import { adoptPolicy, mayMoveArchive } from '../../src/settings/policy.ts';
+import { mayMoveArchive, withAgreedPolicy } from '../../src/settings/policy.ts';
 import {
   checkAgainstCluster,
   checkDurabilityChange,
@@ -61,7 +61,7 @@ test('a report holds no password', () => {
 });
 
 const keep = (text?: string, state = STATE) => report('members', text ? { 'backups.keep': text } : {}, state);
-const KEPT = adoptPolicy(STATE, { n2: keep('90d') });
+const KEPT = withAgreedPolicy(STATE, { n2: keep('90d') });
 
 test.each([
   [[undefined, undefined, undefined], '90d'],
@@ -69,7 +69,7 @@ test.each([
   [['2d', '2d', '90d'], '90d'],
   [['2d', '2d', '2d'], '2d'],
 ])('G12: a retention of 90d and files with %j give %s', ([a, b, c], expected) => {
-  const { settings } = adoptPolicy(KEPT, { n1: keep(a), n2: keep(b), n3: keep(c) });
+  const { settings } = withAgreedPolicy(KEPT, { n1: keep(a), n2: keep(b), n3: keep(c) });
   expect(withSharedSettings(DEFAULT_SETTINGS, settings).backups.keep).toBe(expected);
 });
 
@@ -82,13 +82,13 @@ test("a file that disagrees with the cluster's policy is reported", () => {
 test("the proxies' settings are kept once all agree, and a proxy cannot set the members'", () => {
   const state = { ...STATE, proxies: ['p1', 'p2'] };
   const [p1, p2] = [report('routers', { consistency: 'session' }), report('routers', {})];
-  expect(adoptPolicy(state, { p1, p2, n1: report('routers', { 'backups.keep': '1h' }) })).toBe(state);
+  expect(withAgreedPolicy(state, { p1, p2, n1: report('routers', { 'backups.keep': '1h' }) })).toBe(state);
   expect(describeUnappliedSettings({ p1, p2 })).toContain('another value of consistency');
-  expect(adoptPolicy(state, { p1, p2: p1 }).settings?.adopted).toEqual({ consistency: 'session' });
+  expect(withAgreedPolicy(state, { p1, p2: p1 }).settings?.adopted).toEqual({ consistency: 'session' });
 });
 
 test('a weaker consistency that the cluster keeps is reported by a proxy that starts without it', () => {
-  const state = adoptPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
+  const state = withAgreedPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
   expect(describeUnappliedSettings({ p1: report('routers', {}, state) })).toContain('the cluster has eventual');
 });
 
@@ -114,7 +114,7 @@ test.each([
 });
 
 test('G19: the removal of a line whose value the cluster keeps is reported', () => {
-  const state = adoptPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
+  const state = withAgreedPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
   const settings = { ...DEFAULT_SETTINGS, consistency: 'eventual' } as const;
   const started = { settings, sources: new Map([['consistency', 'file'] as const]) };
   const current = { settings: DEFAULT_SETTINGS, sources: new Map() };
