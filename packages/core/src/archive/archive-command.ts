@@ -12,7 +12,7 @@ const SILENT_AFTER_MS = 45_000;
 /** After three failures, the archiver of an idle server sleeps this long (pgarch.c), although the fault may be over. */
 const RETRY_INTERVAL_MS = 60_000;
 
-/** What a server reports while files wait for its archiver. */
+/** A server's report while files wait for its archiver. */
 export interface ArchiverBacklog {
   readonly files: number;
   readonly oldestFile: string;

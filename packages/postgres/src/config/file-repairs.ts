@@ -19,7 +19,7 @@ import {
 import type { ServerSpec } from './spec.ts';
 
 export interface FileRepair {
-  /** What the repair restores, as a phrase. */
+  /** A phrase that names the restored content. */
   readonly description: string;
   /** The text that was found. */
   readonly text: string;

@@ -73,7 +73,7 @@ export interface StatusInputs {
   readonly unreadableMembers?: readonly MemberId[];
   /** True if the primary's agent is silent, but its postmaster runs on this machine. */
   readonly isPrimaryRunningHere?: boolean;
-  /** What the checks of the advised operations need. Without it, alarms advise no operation. */
+  /** The input for checking the advised operations. Without it, alarms advise no operation. */
   readonly operationInputs?: OperationInputs;
 }
 

@@ -23,7 +23,7 @@ test.runIf(process.platform === 'linux')('G14: a hang lasts from its first sign,
   onTestFinished(() => void process.kill(pid, 'SIGCONT'));
   await until('a stopped postmaster', async () => isProcessSuspended(pid));
 
-  // The server was idle for two seconds, in which nobody asked it.
+  // The server was idle for two seconds, and got no query.
   for (nowMs of [2000, 2100, 2200]) monitor.updateHangTimers();
   expect(monitor.report()).toMatchObject({ kind: 'unresponsive', forMs: 500 + 8 * 200, elapsedMs: 200 });
 });
