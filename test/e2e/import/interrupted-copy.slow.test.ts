@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import { appendFileSync, existsSync, readFileSync, statSync } from 'node:fs';
+import { appendFileSync, existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
@@ -120,6 +120,52 @@ describe.runIf(has('postgresql-15'))('a physical copy that follows', () => {
     await onSource('create unlogged table cache ()');
     expect(await finish('--dry-run')).toMatchObject({ code: 0, stderr: expect.stringMatching(/EMPTY: public.cache/) });
     expect(await expectCompleteCutover()).toMatch(/EMPTY here: public.cache/);
+  });
+
+  it('continues after a kill although the source has no slot to spare', async () => {
+    await until('one slot is left', async () => (await onSource('select 1 from pg_replication_slots')).length === 1);
+    await onSource("select pg_create_physical_replication_slot('other' || n) from generate_series(1, 8) n");
+    try {
+      const killed = supervisorPid();
+      process.kill(killed, 'SIGKILL');
+      await whenImport('the next supervisor', ({ pid, lagBytes }) => pid !== killed && lagBytes === 0);
+    } finally {
+      await onSource("select pg_drop_replication_slot('other' || n) from generate_series(1, 8) n");
+    }
+  });
+
+  it('accepts a loss only for the request that says so, and then does not claim to be complete', async () => {
+    await lockOut();
+    await onSource('insert into marks values (default)');
+    const other = createServer().listen(cluster.port, '127.0.0.1');
+    await once(other, 'listening');
+    expect((await finish('--accept-data-loss').finally(() => other.close())).code).toBe(6);
+    const plain = await finish();
+    expect(plain.code, plain.stderr).toBe(6);
+    const forced = await finish('--accept-data-loss');
+    await onSource('select pg_drop_replication_slot(slot_name) from pg_replication_slots');
+    expect(forced).toMatchObject({ code: 0, stderr: expect.stringContaining('may be missing') });
+    expect(forced.stderr).not.toContain('everything that was written');
+  });
+
+  it('refuses the cutover while the source is a replica without a primary', async () => {
+    unmanaged.stop(server);
+    writeFileSync(join(server.data, 'standby.signal'), '', { mode: 0o666 });
+    unmanaged.start(server);
+    const refused = await finish().finally(() => onSource('select pg_promote()'));
+    expect(refused).toMatchObject({ code: 6, stderr: expect.stringContaining('does not stream from its primary') });
+    await expectCompleteCutover();
+  });
+
+  it('stays out of a tablespace that the source creates on the same machine', async () => {
+    const location = `${server.data}-space`;
+    await onSource(`copy (select where false) to program 'mkdir ${location}'`);
+    await onSource(`create tablespace space location '${location}'`);
+    await onSource('create table spaced tablespace space as select 1 as n');
+    expect(await finish()).toMatchObject({ code: 6, stderr: expect.stringContaining(location) });
+    await onSource('alter table spaced set tablespace pg_default');
+    await onSource('drop tablespace space');
+    await expectCompleteCutover();
   });
 
   it('drops its slot when it is stopped', async () => {

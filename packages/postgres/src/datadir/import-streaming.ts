@@ -13,7 +13,7 @@ import {
   waitWhileProgressing,
   writeFileAtomically,
 } from '@understudy/os';
-import { rm } from '@understudy/os/fs';
+import { type FSWatcher, rm, watch } from '@understudy/os/fs';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
@@ -29,6 +29,7 @@ import { readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster, waitForExit } from '../instance/postmaster.ts';
 import { ensureSlot } from '../instance/slots.ts';
 import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
+import { listLinkedTablespaces } from '../instance/tablespaces.ts';
 
 /**
  * The operator's current instruction for an import:
@@ -95,6 +96,17 @@ const STANDBY_SETTINGS = [
   'lc_messages=C',
 ];
 
+const REPLICA_DOUBT = 'is a replica, and the copy cannot tell whether it has everything from its primary';
+const CUT_OFF_REFUSAL =
+  'is a replica that does not stream from its primary, so it may lack writes: connect or promote it, or use --accept-data-loss';
+
+export interface Cutover {
+  /** The number of client sessions still open on the source. Their later writes are not in the copy. */
+  readonly remainingSessions: number;
+  /** The reason why earlier writes may be missing too, in the form of an obstacle. */
+  readonly doubt: string | null;
+}
+
 /** A complete physical copy that follows its source as a standby. It accepts no connections. */
 export class ImportStandby {
   readonly #spec: ServerSpec;
@@ -107,7 +119,8 @@ export class ImportStandby {
   #startedAtMs = Number.NEGATIVE_INFINITY;
   /** The log before this offset has no error that still applies. */
   #logOffset = 0;
-  #lastSourceLsn: Lsn = 0n;
+  #lastStatus: StreamStatus | null = null;
+  #tablespaceWatcher: FSWatcher | null = null;
 
   /** `spec.paths.dataDirectory` holds the copy. The slot on the source is created again whenever it is missing. */
   constructor(spec: ServerSpec, source: Endpoint, slotName: string, options: ImportStreamingOptions) {
@@ -121,12 +134,18 @@ export class ImportStandby {
    * Streams until the cutover has been requested and all WAL from before the request has arrived. A fault of the
    * source, the link or the copy's server is reported as an obstacle, and the copy tries again. Call `stop` afterwards.
    *
-   * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
    * @throws `start-failed`, and the signal's reason.
    */
-  async followUntilCutover(onStreaming: () => void): Promise<number> {
+  async followUntilCutover(onStreaming: () => void): Promise<Cutover> {
     const { getCommand, answerDryRun, beforeCutover, onCutoverRefused, signal } = this.#options;
     await this.#configure();
+    const onTablespace = (): void => void succeeds(this.#stopIfTablespaceIsShared());
+    const links = join(this.#spec.paths.dataDirectory, 'pg_tblspc');
+    try {
+      this.#tablespaceWatcher = watch(links, onTablespace).on('error', onTablespace);
+    } catch {
+      // The machine has no watches left. Each observation makes the same check.
+    }
     this.#options.onBegin();
     for (let observedAtMs = Number.NEGATIVE_INFINITY; ; await sleep(POLL_MS)) {
       signal?.throwIfAborted();
@@ -136,12 +155,14 @@ export class ImportStandby {
       }
       if (getCommand() === 'follow') continue;
       let outcome = await this.#catchUp('flushedLsn');
+      if (outcome.kind !== 'refused' && outcome.doubt)
+        this.#options.onNote?.(`Warning: the old server ${outcome.doubt}`);
       if (outcome.kind !== 'refused' && answerDryRun?.()) continue;
       if (outcome.kind === 'caught-up') {
         await beforeCutover();
         outcome = await this.#catchUp('insertedLsn');
       }
-      if (outcome.kind !== 'refused') return outcome.kind === 'caught-up' ? outcome.sessions : 0;
+      if (outcome.kind !== 'refused') return { remainingSessions: outcome.remainingSessions, doubt: outcome.doubt };
       await onCutoverRefused(outcome.reason);
     }
   }
@@ -170,6 +191,7 @@ export class ImportStandby {
 
   /** Shuts the copy's server down, and removes the source's password. */
   async stop(): Promise<void> {
+    this.#tablespaceWatcher?.close();
     this.#connections.closeIdle();
     if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
     await removePassfiles(this.#spec.paths.passfileDirectory);
@@ -216,8 +238,11 @@ export class ImportStandby {
       },
     );
     if (status?.hasSlot === false) await this.#renewSlot();
-    if (this.#postmaster === null && monotonicMs() - this.#startedAtMs > RESTART_DELAY_MS) await this.#start();
-    if (status !== null) this.#lastSourceLsn = status.flushedLsn;
+    this.#lastStatus = status ?? this.#lastStatus;
+    const sharing = await this.#stopIfTablespaceIsShared();
+    obstacle = sharing ?? obstacle;
+    if (sharing === null && this.#postmaster === null && monotonicMs() - this.#startedAtMs > RESTART_DELAY_MS)
+      await this.#start();
     if (status?.copy) this.#logOffset = await readLogSize(logFile);
     // A copy also does not stream while it replays the WAL that it has, which may take long.
     else obstacle ??= describeStreamError(await readLogTail(logFile, this.#logOffset));
@@ -226,6 +251,20 @@ export class ImportStandby {
     this.#options.onObstacle(obstacle);
     this.#options.onLag(status?.copy ? Math.max(0, Number(status.flushedLsn - status.copy.replayedLsn)) : null);
     return { status, obstacle };
+  }
+
+  /**
+   * A copy on the source's machine replays CREATE TABLESPACE with the source's directory, and would write to the
+   * source's files. Its server is then killed, because a shutdown writes the buffers. Returns the obstacle, or null.
+   */
+  async #stopIfTablespaceIsShared(): Promise<string | null> {
+    const { dataDirectory } = this.#spec.paths;
+    if (!this.#lastStatus?.dataDirectory) return null;
+    const ofSource = (await listLinkedTablespaces(this.#lastStatus.dataDirectory)).map(({ location }) => location);
+    const shared = (await listLinkedTablespaces(dataDirectory)).find(({ location }) => ofSource.includes(location));
+    if (shared === undefined) return null;
+    if (this.#postmaster !== null) await killLeftoverServer(dataDirectory);
+    return `has a new tablespace in ${shared.location}, which the copy on the same machine would share, so the copy has stopped. Check its tables, for example with pg_amcheck. Then drop the tablespace, or give the copy up and start it again`;
   }
 
   async #renewSlot(): Promise<void> {
@@ -249,6 +288,8 @@ export class ImportStandby {
         continue;
       }
       answeredAtMs = monotonicMs();
+      if (status.isCutOff && this.#options.getCommand() !== 'force-switch')
+        return { kind: 'refused', reason: CUT_OFF_REFUSAL };
       // The last client may have written just before it disconnected.
       if (target === null || (target.sessions > 0 && status.sessions === 0)) {
         target = status;
@@ -261,7 +302,11 @@ export class ImportStandby {
         // Replay can fail, so it must be complete too. A flushed position may lie in the middle of a record.
         const reachedLsn = target[position] === target.insertedLsn ? replayedLsn : receivedLsn;
         if (reachedLsn >= target[position])
-          return { kind: 'caught-up', sessions: Math.max(target.sessions, status.sessions) };
+          return {
+            kind: 'caught-up',
+            remainingSessions: Math.max(target.sessions, status.sessions),
+            doubt: status.isReplica ? REPLICA_DOUBT : null,
+          };
         if (reachedLsn > progress) [progress, advancedAtMs] = [reachedLsn, answeredAtMs];
       }
       if (answeredAtMs - advancedAtMs > STALL_TIMEOUT_MS)
@@ -275,19 +320,24 @@ export class ImportStandby {
    */
   async #decideWithoutSource(): Promise<CatchUpOutcome> {
     const { dataDirectory } = this.#spec.paths;
-    if (this.#options.getCommand() === 'force-switch') return { kind: 'source-gone' };
+    const sharing = await this.#stopIfTablespaceIsShared();
+    if (sharing !== null) return { kind: 'refused', reason: sharing };
+    const gone = { kind: 'source-gone', remainingSessions: 0 } as const;
+    if (this.#options.getCommand() === 'force-switch') return { ...gone, doubt: 'does not answer' };
     if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
     const { checkpointLsn, redoLsn } = await readControlFile(dataDirectory);
     const walEnd = await readWalEndFromFiles(dataDirectory);
     const isComplete =
       checkpointLsn === redoLsn &&
       walEnd !== null &&
-      walEnd.lsn >= this.#lastSourceLsn &&
+      walEnd.lsn >= (this.#lastStatus?.flushedLsn ?? 0n) &&
       isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn) &&
       (await readWrongCopyMark(dataDirectory)) === null;
     const reason =
       'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good';
-    return isComplete ? { kind: 'source-gone' } : { kind: 'refused', reason };
+    return isComplete
+      ? { ...gone, doubt: this.#lastStatus?.isReplica ? REPLICA_DOUBT : null }
+      : { kind: 'refused', reason };
   }
 
   #query<T>(use: (connection: Connection) => Promise<T>): Promise<T> {
@@ -296,9 +346,9 @@ export class ImportStandby {
 }
 
 type CatchUpOutcome =
-  | { readonly kind: 'caught-up'; readonly sessions: number }
+  | ({ readonly kind: 'caught-up' } & Cutover)
   /** The source does not answer, but it was shut down cleanly, or the user accepts the loss. */
-  | { readonly kind: 'source-gone' }
+  | ({ readonly kind: 'source-gone' } & Cutover)
   | { readonly kind: 'refused'; readonly reason: string };
 
 /** Returns the obstacle that the log of a copy that does not stream shows, or null. */
@@ -318,6 +368,11 @@ interface StreamStatus {
   /** Null if the copy is not streaming. */
   readonly copy: { readonly receivedLsn: Lsn; readonly replayedLsn: Lsn } | null;
   readonly hasSlot: boolean;
+  readonly isReplica: boolean;
+  /** True if the source is a replica that does not stream. */
+  readonly isCutOff: boolean;
+  /** The path on the source's machine. Null if the role may not see it. */
+  readonly dataDirectory: string | null;
   /** The number of client sessions on the source. */
   readonly sessions: number;
 }
@@ -330,16 +385,22 @@ async function readStreamStatus(connection: Connection, slotName: string): Promi
     `SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
         WHERE backend_type = 'client backend' AND application_name NOT IN ('understudy_copy', 'Patroni')) AS sessions,
       ${positionSql('flush')} AS flushed, ${positionSql('insert')} AS inserted, r.replay_lsn, r.flush_lsn,
+      pg_catalog.pg_is_in_recovery() AS is_replica, (SELECT status FROM pg_catalog.pg_stat_wal_receiver) AS receiver,
+      (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'data_directory') AS directory,
       s.slot_name IS NOT NULL AND s.wal_status IS DISTINCT FROM 'lost' AS has_slot
     FROM (SELECT) one LEFT JOIN pg_catalog.pg_replication_slots s ON s.slot_name = '${slotName}'
       LEFT JOIN pg_catalog.pg_stat_replication r ON r.pid = s.active_pid`,
   );
   const { sessions, flushed, inserted, flush_lsn: received, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
+  const isReplica = row?.['is_replica'] === 't';
   return {
     insertedLsn: endOfLastRecord(parseLsn(inserted ?? '')),
     flushedLsn: endOfLastRecord(parseLsn(flushed ?? '')),
     copy: received && replayed ? { receivedLsn: parseLsn(received), replayedLsn: parseLsn(replayed) } : null,
     hasSlot: hasSlot === 't',
+    isReplica,
+    isCutOff: isReplica && row?.['receiver'] !== 'streaming',
+    dataDirectory: row?.['directory'] ?? null,
     sessions: Number(sessions),
   };
 }

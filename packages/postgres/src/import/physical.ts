@@ -20,7 +20,12 @@ import { installSettingsFiles, writeInheritedSettingsFile } from '../config/sett
 import type { ServerSpec } from '../config/spec.ts';
 import { assertCanCopy, type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
 import { installStagingDirectory, writeIsolatedServerSettings } from '../datadir/create.ts';
-import { ImportStandby, type ImportStreamingOptions, shutDownPostmaster } from '../datadir/import-streaming.ts';
+import {
+  type Cutover,
+  ImportStandby,
+  type ImportStreamingOptions,
+  shutDownPostmaster,
+} from '../datadir/import-streaming.ts';
 import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { retainWal, type WalRetention } from '../datadir/wal-retention.ts';
 import { readControlFile } from '../formats/control-file.ts';
@@ -154,7 +159,7 @@ export async function runPhysicalImport(
   let hasFollowed = systemId !== null;
   try {
     if (retention !== null) await copyFiles(copy, source, retention, options);
-    let remainingSessions: number | null = null;
+    let cutover: Cutover | null = null;
     if (followOptions === null) {
       retention?.close();
       // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
@@ -165,7 +170,7 @@ export async function runPhysicalImport(
       hasFollowed = true;
       const standby = new ImportStandby(copy, source, slotName, followOptions);
       try {
-        remainingSessions = await standby.followUntilCutover(() => retention?.close());
+        cutover = await standby.followUntilCutover(() => retention?.close());
         await rm(marker);
         await syncDirectory(staging);
         await standby.promote();
@@ -175,7 +180,7 @@ export async function runPhysicalImport(
     }
     const uncopiedRelations = await prepareAsMember(copy, source, signal);
     await installStagingDirectory(spec, signal);
-    return { remainingSessions, uncopiedRelations, detachedSubscriptions: [] };
+    return { remainingSessions: null, ...cutover, uncopiedRelations, detachedSubscriptions: [] };
   } catch (error) {
     if (!hasFollowed) await rm(staging, { recursive: true, force: true });
     throw toCloneError(error, signal);

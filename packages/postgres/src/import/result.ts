@@ -5,6 +5,8 @@ import type { UncopiedRelation } from './unlogged-data.ts';
 export interface ImportResult {
   /** The number of client sessions still open on the source at the cutover. Null if the source was not followed. */
   readonly remainingSessions: number | null;
+  /** The reason why the cutover may have missed writes. It continues a sentence that begins with the source's name. */
+  readonly doubt?: string | null;
   readonly uncopiedRelations: readonly UncopiedRelation[];
   /** The subscriptions that cannot continue in the copy, formatted by `formatSubscriptionName`. */
   readonly detachedSubscriptions: readonly string[];

@@ -40,8 +40,9 @@ export function isImportCutoverDryRun(paths: ImportCutoverPaths): boolean {
  * refused. The write is atomic, because `understudy cluster finish-import` polls the file.
  */
 export function writeImportCutoverFile(paths: ImportCutoverPaths, server: string, refusalReason: string): void {
-  // Reusing a dry run's file ends that request in the same step, so it is never taken for a real request.
-  const draft = findDryRunFile(paths) ?? `${paths.importCutoverFile}.new`;
+  // Reusing the request's file ends that request in the same step, so it cannot change the meaning of another one.
+  const forced = forcedCutoverPath(paths);
+  const draft = findDryRunFile(paths) ?? (existsSync(forced) ? forced : `${paths.importCutoverFile}.new`);
   writeFileSync(draft, `${server}\n${refusalReason.replaceAll('\n', ' ')}\n`, { mode: 0o600 });
   renameSync(draft, paths.importCutoverFile);
 }

@@ -62,6 +62,8 @@ const WILDCARD_STANDBY_OBSTACLE = blockingResult(
 const isObstacle = ({ level }: CheckResult): boolean => level === 'stop';
 
 interface ImportPlanOptions {
+  /** True if a physical copy continues. It has its slot already, and its server may still use a WAL sender. */
+  readonly resumesCopy?: boolean;
   readonly followsSource: boolean;
   readonly progress: ProgressListener;
   readonly signal?: AbortSignal;
@@ -76,7 +78,7 @@ export async function planImport(
   server: ImportSource,
   { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
   operatorSettings: PostgresSettings,
-  { followsSource, progress, signal }: ImportPlanOptions,
+  { followsSource, resumesCopy, progress, signal }: ImportPlanOptions,
 ): Promise<ImportPlan> {
   const { endpoint, major, displayAddress } = server;
   const versionMismatchText = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
@@ -104,11 +106,13 @@ export async function planImport(
   const obstacles = [
     ...findings.filter(isObstacle),
     ...(followsSource && server.hasWildcardSynchronousStandby ? [WILDCARD_STANDBY_OBSTACLE] : []),
-    ...(await withImportErrors(displayAddress, () =>
-      isPhysical
-        ? findPhysicalCopyObstacles(endpoint, followsSource)
-        : findLogicalCopyObstacles(endpoint, { followsSource, targetMajor: provider.version.major }),
-    )),
+    ...(resumesCopy
+      ? []
+      : await withImportErrors(displayAddress, () =>
+          isPhysical
+            ? findPhysicalCopyObstacles(endpoint, followsSource)
+            : findLogicalCopyObstacles(endpoint, { followsSource, targetMajor: provider.version.major }),
+        )),
   ];
   let logicalCopy: ImportPlan['logicalCopy'] = null;
   if (!isPhysical)

@@ -55,8 +55,9 @@ export async function importIntoMember(
         server: server.displayAddress,
         why: `its ordinary role ${spec.credentials.superuserRole} would become the superuser. Write new files with \`understudy init --superuser ${server.superuserRole}\``,
       });
-    const plan = await planImport(server, spec, settings.postgres, { ...context, followsSource });
-    if ((await findResumableCopy(paths)) === null) await requireDiskSpace(paths.root, 1, server.bytes);
+    const resumesCopy = (await findResumableCopy(paths)) !== null;
+    const plan = await planImport(server, spec, settings.postgres, { ...context, followsSource, resumesCopy });
+    if (!resumesCopy) await requireDiskSpace(paths.root, 1, server.bytes);
     // A logical copy runs on the member's port.
     const addresses = plan.logicalCopy
       ? []

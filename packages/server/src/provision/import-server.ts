@@ -297,13 +297,17 @@ function describeSubscriptions(
   );
 }
 
-function describeImportResult(displayAddress: string, { remainingSessions, uncopiedRelations }: ImportResult): string {
+function describeImportResult(
+  displayAddress: string,
+  { remainingSessions, uncopiedRelations, doubt }: ImportResult,
+): string {
   const exception =
     uncopiedRelations[0] === undefined
       ? ''
       : `, except for these unlogged tables and sequences, which are EMPTY here: ${formatNameList(uncopiedRelations.map(({ name }) => name))} (${uncopiedRelations[0].reason})`;
   if (remainingSessions === null)
     return `${displayAddress} is copied${exception}. What is written there from now on is not in this cluster`;
+  if (doubt) return `${displayAddress} is copied${exception}. The last writes may be missing, because it ${doubt}`;
   const completeMessage = `everything that was written to ${displayAddress} is here${exception}`;
   if (remainingSessions === 0) return completeMessage;
   const sessions = remainingSessions === 1 ? '1 session is' : `${remainingSessions} sessions are`;

@@ -114,11 +114,12 @@ export async function prepareNewOrExistingCluster(
   const baseSettings = isNew ? loadedSettings.settings : withRecordedBinaries(loadedSettings, content.marker);
   const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
+  const resumesCopy = server !== null && (await findResumableCopy(paths)) !== null;
   let resolvedOrigin = inspectedOrigin;
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress, async candidate => {
     await requireValidPostgresSettings(candidate, loadedSettings.settings, loadedSettings.configPath);
     if (inspectedOrigin?.kind !== 'server') return;
-    const importOptions = { ...options, followsSource: inspectedOrigin.followsSource };
+    const importOptions = { ...options, followsSource: inspectedOrigin.followsSource, resumesCopy };
     const importPlan = await planImport(inspectedOrigin.server, candidate, effectiveSettings.postgres, importOptions);
     resolvedOrigin = { ...inspectedOrigin, importPlan };
   });
@@ -130,7 +131,6 @@ export async function prepareNewOrExistingCluster(
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
     });
-  const resumesCopy = server !== null && (await findResumableCopy(paths)) !== null;
   if ((isNew || server !== null) && !resumesCopy)
     await requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
   if (resolvedOrigin?.kind === 'archive')

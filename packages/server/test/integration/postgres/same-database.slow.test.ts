@@ -278,6 +278,6 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     expect(await findLogicalCopyObstacles(endpointOf(old), { followsSource: true, targetMajor: 18 })).toMatchObject([
       { message: expect.stringContaining('replication slots, and the copy needs 3') },
     ]);
-    expect(await findPhysicalCopyObstacles(endpointOf(old))).toEqual([]);
+    expect(await findPhysicalCopyObstacles(endpointOf(old), false)).toEqual([]);
   });
 });
