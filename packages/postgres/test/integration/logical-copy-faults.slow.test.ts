@@ -184,6 +184,20 @@ describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () 
     expect(copy.notes).toEqual([]);
   });
 
+  test('names a changed setting of a database or of a role in it, except the one that stops writes', async () => {
+    const owners = ['DATABASE postgres', 'ROLE app IN DATABASE postgres'];
+    const set = (owner: string, zone: string): string => `ALTER ${owner} SET timezone = '${zone}';`;
+    const copy = await startCopy(`${tables('a')} CREATE ROLE app; ${owners.map(owner => set(owner, 'UTC')).join('')}`);
+    await copy.begun();
+    for (const owner of owners) {
+      await copy.run(set(owner, 'Asia/Tokyo'));
+      expect(await copy.dryRun()).toContain(`changed setting timezone of ${owner.toLowerCase()}`);
+      await copy.run(set(owner, 'UTC'));
+    }
+    await copy.run('ALTER DATABASE postgres SET default_transaction_read_only = on');
+    await copy.expectSameAfterCutover();
+  });
+
   test('has the right rows after migrations that leave the same definitions', async () => {
     const copy = await startCopy(`${tables(...'abcdefg')} ALTER TABLE f ADD CONSTRAINT small CHECK (n < 9);
       CREATE TABLE child (id int PRIMARY KEY REFERENCES a); INSERT INTO child VALUES (1)`);

@@ -3,7 +3,7 @@
 // hosted servers that allow no base backup.
 
 import { join } from 'node:path';
-import type { PostgresSettings } from '@understudy/core/cluster';
+import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
   type CopyDifference,
   type Definitions,
@@ -30,7 +30,13 @@ import {
   restoreSubscriptionProgress,
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
-import { CLIENT_SESSIONS_SQL, queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
+import {
+  CLIENT_SESSIONS_SQL,
+  DATABASE_SETTINGS_SQL,
+  queryColumn,
+  runStatements,
+  USER_DATABASES_SQL,
+} from './catalog.ts';
 import { CopyComparison } from './copy-comparison.ts';
 import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
 import { disableEventTriggersInDump, type EventTriggerStatements } from './event-triggers.ts';
@@ -239,6 +245,7 @@ async function replicateDatabases(
   const setEventTriggers = async (state: keyof EventTriggerStatements): Promise<void> => {
     for (const [database, statements] of eventTriggers) await runStatements({ ...target, database }, statements[state]);
   };
+  const listServerChanges = await recordServerDefinitions(context, rolesScript);
   await writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of databases) {
@@ -256,6 +263,9 @@ async function replicateDatabases(
       subscriptions.set(name, subscription);
       await subscription.prepare(async () => void eventTriggers.set(database, await copySchema(context, database)));
     }
+    // It is unknown whether the target has such a change, so undoing it might not help.
+    const [change] = await listServerChanges(signal);
+    if (change) throw new PostgresError('clone-failed', `the server changed as the copy began: ${change}. Start again`);
     // The subscriptions change rights and constraints until the cutover, so the comparison comes first.
     const compareSchemas = await comparison.readSource(databases, 'schema', signal);
     await setEventTriggers('enable');
@@ -265,7 +275,7 @@ async function replicateDatabases(
       context,
       followOptions,
       [...subscriptions.values()],
-      rolesScript,
+      listServerChanges,
     );
     for (const subscription of subscriptions.values()) await subscription.finish();
     const detachedSubscriptions: string[] = [];
@@ -289,27 +299,39 @@ async function replicateDatabases(
   }
 }
 
+/** Returns a function that lists the later changes to the source's roles, its databases and their settings. */
+async function recordServerDefinitions(context: ImportContext, rolesScript: string) {
+  const { spec, source, programs } = context;
+  const read = async (roles: string, databases: readonly string[], signal: AbortSignal): Promise<Definitions> => {
+    const definitions = new Map(parseRolesDump(roles));
+    for (const name of databases) definitions.set(`database ${name}`, []);
+    for (const { name, value } of await runStatements(source, [DATABASE_SETTINGS_SQL], signal))
+      definitions.set(name!, [value!]);
+    return definitions;
+  };
+  const before = await read(rolesScript, context.databases, context.signal);
+  return async (signal: AbortSignal): Promise<readonly string[]> => {
+    const roles = await dumpRoles(programs.withSignal(signal), source, spec.credentials.superuserRole);
+    const databases = await queryColumn(source, USER_DATABASES_SQL, signal);
+    return listDefinitionChanges(before, await read(roles, databases, signal));
+  };
+}
+
 /** Copies the rows and follows the source until a cutover succeeds. Returns the source's final state. */
 async function followSource(
   context: ImportContext,
   followOptions: ImportStreamingOptions,
   subscriptions: readonly DatabaseSubscription[],
-  rolesScript: string,
+  listServerChanges: (signal: AbortSignal) => Promise<readonly string[]>,
 ) {
-  const { spec, source, target, databases, programs, comparison } = context;
-  const toDefinitions = (roles: string, names: readonly string[]): Definitions =>
-    new Map([...parseRolesDump(roles), ...names.map(name => [`database ${name}`, []] as const)]);
+  const { spec, source, target, databases, comparison } = context;
   const monitor = new SyncMonitor({
     ...followOptions,
     source,
     subscriptions,
     logFile: spec.paths.logFile,
     signal: context.signal,
-    listServerChanges: async signal => {
-      const roles = await dumpRoles(programs.withSignal(signal), source, spec.credentials.superuserRole);
-      const names = await queryColumn(source, USER_DATABASES_SQL, signal);
-      return listDefinitionChanges(toDefinitions(rolesScript, databases), toDefinitions(roles, names));
-    },
+    listServerChanges,
   });
   for (const subscription of subscriptions)
     await populateAndAnalyzeDatabase(context, subscription.database, () => monitor.synchronize(subscription));
