@@ -35,7 +35,6 @@ export {
   dropSlot,
   enableSlotFailover,
   ensureSlot,
-  listSlots,
   setSlotHorizon,
   signalSlotSyncWorker,
 } from './instance/slots.ts';

@@ -1,7 +1,7 @@
 // Selects the settings that a cluster inherits from the server that it copies (the "source").
 
 import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
-import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
+import { type PostgresSettings } from '../cluster/postgres-settings.ts';
 import type { ServerContents, ServerWideSettings } from './server-contents.ts';
 
 const PRELOAD_SETTINGS = ['shared_preload_libraries', 'session_preload_libraries', 'local_preload_libraries'];
@@ -35,11 +35,6 @@ export function isInheritedSetting(name: string): boolean {
   );
 }
 
-/** Returns false for the settings that Understudy manages, and for those that identify one server. */
-export function isShareableSetting(name: string): boolean {
-  return !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
-}
-
 function selectSettings(
   settings: ServerWideSettings,
   isSelected: (name: string, source: ServerWideSettings[string]['source']) => boolean,
@@ -50,10 +45,7 @@ function selectSettings(
 
 /** Returns the source's settings that a server needs in order to give the same results, except for default values. */
 export function selectInheritedSettings(settings: ServerWideSettings): PostgresSettings {
-  return selectSettings(
-    settings,
-    (name, source) => isInheritedSetting(name) && (source === 'file' || source === 'command-line'),
-  );
+  return selectSettings(settings, (name, source) => isInheritedSetting(name) && source === 'configured');
 }
 
 /** Libraries whose workers in a copy would take changes from a publisher that are meant for the source. */

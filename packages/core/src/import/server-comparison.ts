@@ -1,7 +1,7 @@
 // Compares an existing server (the "source") with the installation that is to run its data, and lists what would be
 // unreadable, wrong or different. Commands show the results before they copy or change anything.
 
-import type { PostgresSettings } from '../cluster/postgres-settings.ts';
+import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
   blockingResult,
   type CheckResult,
@@ -13,7 +13,6 @@ import {
 import {
   COMPRESSION_SETTINGS,
   isInheritedSetting,
-  isShareableSetting,
   listPreloadedLibraries,
   listRequiredSettings,
   preloadsPgCron,
@@ -198,17 +197,18 @@ function checkRejectedSettings({ source, installation, method }: ServerCompariso
   });
 }
 
-/** Settings whose loss no client notices. */
-const UNREPORTED_SETTINGS = /^(log_|syslog_|ssl_|unix_socket_|dynamic_shared_memory_type$|autovacuum_worker_slots$)/;
+/** Settings whose loss no client notices, or that identify one server. */
+const UNREPORTED_SETTINGS =
+  /^(cluster_name|stats_temp_directory|recovery_target|log_|syslog_|ssl_|unix_socket_|dynamic_shared_memory_type$|autovacuum_worker_slots$)/;
 
 function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readonly CheckResult[] {
   const settings = Object.entries(source.settings).filter(([name]) => !(name in operatorSettings));
   const inheritedSettings = selectInheritedSettings(Object.fromEntries(settings));
   const inherited = Object.keys(inheritedSettings);
   const dropped = settings
-    .filter(([, setting]) => setting.source === 'file' || setting.source === 'command-line')
+    .filter(([, setting]) => setting.source === 'configured')
     .map(([name]) => name)
-    .filter(name => !isInheritedSetting(name) && isShareableSetting(name) && !UNREPORTED_SETTINGS.test(name));
+    .filter(name => !isInheritedSetting(name) && !isManagedSetting(name) && !UNREPORTED_SETTINGS.test(name));
   const hidden = settings
     .filter(([name, setting]) => setting.source === 'hidden' && isInheritedSetting(name))
     .map(([name]) => name);

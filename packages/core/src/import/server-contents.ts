@@ -6,10 +6,10 @@ export interface ServerSetting {
   /** In the format of pg_settings: numbers have no units. */
   readonly value: string;
   /**
-   * `command-line` includes the postmaster's environment. `hidden` means that a setting of the inspecting role or of
-   * its database hides the server-wide value, so `value` says nothing about the server.
+   * `configured` covers the files, the command line and the environment. `hidden` means that a setting of the
+   * inspecting role or of its database hides the server-wide value, so `value` says nothing about the server.
    */
-  readonly source: 'default' | 'file' | 'command-line' | 'hidden';
+  readonly source: 'default' | 'configured' | 'hidden';
 }
 
 /** Settings by their lower-case names. */

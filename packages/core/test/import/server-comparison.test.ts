@@ -19,7 +19,7 @@ interface Case {
 }
 
 const METHODS: readonly ServerComparisonInputs['method'][] = ['physical-copy', 'logical-copy'];
-const file = (value: string): ServerWideSettings[string] => ({ value, source: 'file' });
+const file = (value: string): ServerWideSettings[string] => ({ value, source: 'configured' });
 
 function compare({ database, source, installation, operatorSettings = {} }: Case, method: (typeof METHODS)[number]) {
   const empty = { libcLocales: [], collations: [], extensions: [], libraries: [], dictionaries: [], lz4Objects: [] };
@@ -140,7 +140,7 @@ test.each<[string, Case, string, string]>([
   ],
   [
     'a setting on the command line',
-    { source: { settings: { timezone: { value: 'UTC', source: 'command-line' } } } },
+    { source: { settings: { timezone: { value: 'UTC', source: 'configured' } } } },
     'timezone',
     'note note',
   ],
@@ -161,9 +161,9 @@ test('a major upgrade loads a dump of the schema, and a standby cluster does not
 
 test('a copy inherits what changes results', () => {
   const settings: ServerWideSettings = {
-    timezone: { value: 'Asia/Tokyo', source: 'command-line' },
-    work_mem: { value: '9000', source: 'command-line' },
-    port: { value: '5', source: 'command-line' },
+    timezone: { value: 'Asia/Tokyo', source: 'configured' },
+    work_mem: { value: '9000', source: 'configured' },
+    port: { value: '5', source: 'configured' },
     'app.tenant': file('a'),
     shared_preload_libraries: file('pg_cron, pglogical'),
     default_transaction_read_only: file('on'),

@@ -5,10 +5,6 @@ import { quoteConfigFileValue } from './settings.ts';
 
 const SETTING_LINE = /^\s*([\w.$]+)[=\s]/;
 
-function parseSettingName(line: string): string | null {
-  return SETTING_LINE.exec(line)?.[1]?.toLowerCase() ?? null;
-}
-
 /** A value is quoted or a single word. Inside quotes, a quote is doubled and a backslash escapes (guc-file.l). */
 const ASSIGNMENT = /^\s*([\w.$]+)(?:\s*=\s*|\s+)(?:'((?:[^'\\]|\\.|'')*)'|([^\s#']+))/;
 const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r: '\r', t: '\t' };
@@ -28,7 +24,9 @@ export function withAutoConfChanges(text: string, changes: SettingChanges): stri
   const current = new Map(Object.entries(parseAutoConf(text)));
   const changed = new Map(Object.entries(changes).filter(([name, value]) => (current.get(name) ?? null) !== value));
   if (changed.size === 0) return text;
-  const kept = text.split('\n').filter(line => line !== '' && !changed.has(parseSettingName(line) ?? ''));
+  const kept = text
+    .split('\n')
+    .filter(line => line !== '' && !changed.has(SETTING_LINE.exec(line)?.[1]?.toLowerCase() ?? ''));
   const added = [...changed].flatMap(([name, value]) =>
     value === null ? [] : `${name} = ${quoteConfigFileValue(value)}`,
   );

@@ -20,31 +20,23 @@ const IDENT_MAP = 'understudy';
  * only other roles.
  */
 export function withManagedHbaRules(hba: string, { settings }: Pick<ServerSpec, 'settings'>): string {
-  const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
-  const rules = [
-    // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files
-    // anyway.
-    `local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`,
-    ...managedHbaLines(replicationAuth),
-  ];
-  return withManagedBlock(hba, BLOCK_COMMENT, rules);
-}
-
-/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
-function managedHbaLines(replicationAuth: 'password' | 'certificate'): readonly string[] {
   const otherRoles = [AGENT_ROLE, ROUTER_ROLE];
   const allRoles = [REPLICATION_ROLE, ...otherRoles];
   const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
     `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
-  const local = `local  all  ${allRoles.join(',')}  scram-sha-256`;
-  if (replicationAuth === 'password') return [local, line('host', allRoles, 'all', 'scram-sha-256')];
-  return [
-    local,
+  const tlsRules = [
     line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
     line('host', [REPLICATION_ROLE], 'all', 'reject'),
     line('host', otherRoles, 'samehost', 'scram-sha-256'),
     line('hostssl', otherRoles, 'all', 'scram-sha-256'),
   ];
+  return withManagedBlock(hba, BLOCK_COMMENT, [
+    // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files
+    // anyway.
+    `local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`,
+    `local  all  ${allRoles.join(',')}  scram-sha-256`,
+    ...(settings.tlsDirectory === null ? [line('host', allRoles, 'all', 'scram-sha-256')] : tlsRules),
+  ]);
 }
 
 /**

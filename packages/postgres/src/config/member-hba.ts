@@ -13,16 +13,11 @@ const BLOCK_NAME = 'Access rules of the cluster';
 const BLOCK_HEADER = new RegExp(`^# >>> ${BLOCK_NAME}: version (\\d+), other lines (\\w+)`, 'm');
 const EVERY_LOGIN = 'all,replication  all';
 
-export interface MemberTransport {
-  /** True if the server has TLS with the cluster's certificate authority. */
-  readonly hasMachineTls: boolean;
-}
-
 /** Returns the lines for a member. They match every TCP connection, so no later `host` line has an effect. */
-export function renderMemberRules(rules: readonly AccessRule[], transport: MemberTransport): readonly string[] {
+function renderMemberRules(rules: readonly AccessRule[], hasMachineTls: boolean): readonly string[] {
   // With `md5`, PostgreSQL still uses SCRAM for a role that has a SCRAM verifier.
   const password = rules.some(({ method }) => method === 'md5') ? 'md5' : 'scram-sha-256';
-  if (transport.hasMachineTls)
+  if (hasMachineTls)
     return [
       ...rules.flatMap(rule => renderWithMachineTls(rule, password)),
       `hostssl  ${EVERY_LOGIN}  all  ${password} clientcert=verify-ca`,
@@ -70,12 +65,12 @@ function formatLogins({ databases, roles }: AccessRule): string {
 }
 
 /** Returns the text of pg_hba.conf with the block at its top, or without it if there are no rules. */
-export function withAccessBlock(hba: string, { version, text }: ClusterAccess, transport: MemberTransport): string {
+export function withAccessBlock(hba: string, { version, text }: ClusterAccess, hasMachineTls: boolean): string {
   if (text === null) return withoutAccessBlock(hba);
   const [, writtenVersion, digest] = BLOCK_HEADER.exec(hba) ?? [];
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
-  return withManagedBlock(hba, header, renderMemberRules(parseAccessRules(text), transport), BLOCK_NAME);
+  return withManagedBlock(hba, header, renderMemberRules(parseAccessRules(text), hasMachineTls), BLOCK_NAME);
 }
 
 export function withoutAccessBlock(hba: string): string {

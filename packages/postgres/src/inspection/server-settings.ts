@@ -10,19 +10,14 @@ const TIMEOUT_MS = 30_000;
 const SOURCES: Readonly<Record<string, ServerSetting['source']>> = {
   default: 'default',
   override: 'default',
-  'configuration file': 'file',
-  global: 'file',
-  'environment variable': 'command-line',
-  'command line': 'command-line',
+  'configuration file': 'configured',
+  global: 'configured',
+  'environment variable': 'configured',
+  'command line': 'configured',
 };
 
 /** Settings that describe the session or the process, although PostgreSQL may report another source for them. */
 const IGNORED_SETTINGS = new Set(['application_name', 'client_encoding', 'max_stack_depth']);
-
-interface ConfiguredValues {
-  readonly commandLine: ReadonlyMap<string, string>;
-  readonly files: ReadonlyMap<string, string>;
-}
 
 /**
  * Returns the values that a session gets if its role and database have no settings of their own. pg_settings omits
@@ -36,37 +31,28 @@ export async function readServerWideSettings(endpoint: Endpoint): Promise<Server
   );
   const configured = await withConnection(endpoint, options, readConfiguredValues);
   const settings = new Map<string, ServerSetting>();
-  for (const [name, value] of configured?.files ?? [])
-    if (name.includes('.')) settings.set(name, { value, source: 'file' });
-  for (const [name, value] of configured?.commandLine ?? [])
-    if (name.includes('.')) settings.set(name, { value, source: 'command-line' });
+  for (const [name, value] of configured ?? [])
+    if (name.includes('.')) settings.set(name, { value, source: 'configured' });
   for (const row of rows) {
     const name = row['name']!.toLowerCase();
     const source = SOURCES[row['source']!];
     if (IGNORED_SETTINGS.has(name)) continue;
     if (source !== undefined || configured === null)
       settings.set(name, { value: row['setting'] ?? '', source: source ?? 'hidden' });
-    else
-      settings.set(name, findConfiguredValue(configured, name) ?? { value: row['boot_val'] ?? '', source: 'default' });
+    else if (configured.has(name)) settings.set(name, { value: configured.get(name)!, source: 'configured' });
+    else settings.set(name, { value: row['boot_val'] ?? '', source: 'default' });
   }
   return Object.fromEntries(settings);
 }
 
-function findConfiguredValue({ commandLine, files }: ConfiguredValues, name: string): ServerSetting | null {
-  if (commandLine.has(name)) return { value: commandLine.get(name)!, source: 'command-line' };
-  return files.has(name) ? { value: files.get(name)!, source: 'file' } : null;
-}
-
-/** Returns null if the role is not a superuser. */
-async function readConfiguredValues(connection: Connection): Promise<ConfiguredValues | null> {
+/** Reads the files and the command line, which overrides them. Returns null if the role is not a superuser. */
+async function readConfiguredValues(connection: Connection): Promise<ReadonlyMap<string, string> | null> {
   const [role] = await connection.query("SELECT pg_catalog.current_setting('is_superuser') AS super");
   if (role?.[0]?.['super'] !== 'on') return null;
   const [options, files = []] = await connection.query(
     `SELECT pg_catalog.pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
     SELECT pg_catalog.lower(name) AS name, setting FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
   );
-  return {
-    commandLine: parsePostmasterOptions(options?.[0]?.['text'] ?? ''),
-    files: new Map(files.map(({ name, setting }) => [name!, setting ?? ''])),
-  };
+  const inFiles = files.map(({ name, setting }) => [name!, setting ?? ''] as const);
+  return new Map([...inFiles, ...parsePostmasterOptions(options?.[0]?.['text'] ?? '')]);
 }

@@ -48,7 +48,7 @@ describe('access rules', () => {
 
   it("leave a member's other lines as they were, and notice edits until the next version", () => {
     const write = (hba: string, version: number, text: string | null = 'host all all all md5'): string =>
-      withAccessBlock(hba, { version, text }, { hasMachineTls: false });
+      withAccessBlock(hba, { version, text }, false);
     const original = 'local all all peer\n';
     const edited = write(`host all x all reject\n${write(original, 1)}`, 1);
     expect([write(original, 1), edited, write(edited, 2)].map(hasIgnoredEdits)).toEqual([false, true, false]);

@@ -7,11 +7,11 @@ import {
   ensureIgnoredByGit,
   explainDeniedAccess,
   filterAccessible,
+  freeBytesAt,
   GIT_IGNORE_FILE,
   isAccessible,
 } from '@understudy/os';
-import { chmod, mkdir, readdir, readFile, statfs } from '@understudy/os/fs';
-import type { PostgresProvider } from '@understudy/postgres/install';
+import { chmod, mkdir, readdir, readFile } from '@understudy/os/fs';
 import * as z from 'zod';
 import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
@@ -104,8 +104,7 @@ export async function readMarker(path: string): Promise<MarkerFileContent> {
 export async function requireDiskSpace(root: string, memberCount: number, dataBytes: number = 0): Promise<void> {
   let existingAncestor = root;
   while (!(await isAccessible(existingAncestor))) existingAncestor = dirname(existingAncestor);
-  const { bavail, bsize } = await statfs(existingAncestor);
-  const free = bavail * bsize;
+  const free = await freeBytesAt(existingAncestor);
   const needed = memberCount * (NEW_MEMBER_DISK_BYTES + dataBytes);
   if (free < needed)
     throw new UnderstudyError('disk-full', {
@@ -176,23 +175,4 @@ export async function requireMatchingMajorVersion(
         offered: binariesVersion,
       });
   }
-}
-
-/**
- * Builds the marker file's content from a member's settings. In a multi-machine cluster, each member has a cluster
- * directory of its own.
- */
-export function createDirectoryMarker(
-  settings: Settings,
-  provider: PostgresProvider,
-): Parameters<typeof writeDirectoryMarker>[1] {
-  return {
-    schema: 1,
-    cluster: settings.cluster,
-    createdAtMs: Date.now(),
-    provider: provider.kind,
-    major: provider.version.major,
-    port: settings.memberPort,
-    httpPort: settings.httpPort,
-  };
 }

@@ -6,7 +6,6 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import {
-  createDirectoryMarker,
   ensureTraversableDirectory,
   inspectClusterDirectory,
   requireMatchingMajorVersion,
@@ -64,7 +63,11 @@ export async function runMemberService(
   const lock = await lockDirectory(paths.lock);
   try {
     await writeDirectoryMarker(paths, {
-      ...createDirectoryMarker(config.settings, provider),
+      schema: 1,
+      cluster: config.settings.cluster,
+      createdAtMs: Date.now(),
+      port: config.settings.memberPort,
+      httpPort: config.settings.httpPort,
       ...describeBinariesForMarker(installation),
       formerBinaries: marker?.kind === 'ours' ? marker.marker.formerBinaries : undefined,
     });

@@ -2,7 +2,7 @@
 // lock, cleans up after crashes, and creates or loads the state and the secrets.
 
 import { join } from 'node:path';
-import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
 import { existsSync, readdirSync, readFileSync, rmSync } from '@understudy/os/fs';
@@ -25,7 +25,7 @@ import { removeImportCutoverFiles } from '../cluster-dir/import-cutover-file.ts'
 import { type DirectoryLock, findLockHolderPid, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState, createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { choosePort, describeTakenPort } from '../cluster-dir/ports.ts';
+import { describeTakenPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { ClusterPorts } from '../cluster-dir/registry.ts';
 import { clearRestartRequest } from '../cluster-dir/restart-request.ts';
@@ -245,8 +245,9 @@ async function createOrResumeCluster(
     : (await readStandbySourceAndSecrets(settings)).secrets;
   const superuserRole = (origin?.kind === 'server' ? origin.server : origin)?.superuserRole;
   const secrets = await createSecrets(paths.secrets, superuserRole, passwords);
+  const members = ports.members.map((port, i) => createMemberSpec(`n${i + 1}`, settings.host, port));
   const state = {
-    ...(await createSingleMachineState(settings, ports)),
+    ...createInitialState(settings.cluster, members, durabilityFromSettings(settings)),
     ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
@@ -354,22 +355,6 @@ export async function requireValidPostgresSettings(
     refuse(`the locale ${settings.locale} is not installed on this machine (\`locale -a\` lists the installed ones)`);
   if (settings.postgresLogFormat === 'jsonlog' && provider.version.major < 15)
     refuse('jsonlog needs PostgreSQL 15 or later');
-}
-
-/** Builds the state of a new single-machine cluster, with a free port for each member that has none yet. */
-export async function createSingleMachineState(
-  settings: Settings,
-  ports: PreparedCluster['ports'] & Partial<ClusterPorts>,
-): Promise<ClusterState> {
-  const reservedPorts = new Set([ports.router, ports.http]);
-  const members: MemberSpec[] = [];
-  for (let i = 1; i <= settings.replicas + 1; i++) {
-    const request = { port: settings.memberPort, explicit: false, flag: '--member-port' };
-    const port = ports.members?.[i - 1] ?? (await choosePort(settings.host, request, reservedPorts));
-    reservedPorts.add(port);
-    members.push(createMemberSpec(`n${i}`, settings.host, port));
-  }
-  return createInitialState(settings.cluster, members, durabilityFromSettings(settings));
 }
 
 /** Applies explicitly given durability, archive and standby settings, and the ports, to an existing cluster's state. */

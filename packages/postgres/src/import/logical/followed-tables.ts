@@ -22,10 +22,10 @@ interface FollowedTable {
 /** Transactions before `horizon` had ended when the version was read. */
 type ObservedVersion = TableVersion & { readonly horizon: string; readonly isUnpublished: boolean };
 
-interface FollowedTablesOptions {
+export interface FollowedTablesOptions {
   readonly source: Endpoint;
   readonly target: Endpoint;
-  /** The publication's name. */
+  /** The name of the publication, the slot and the subscription. */
   readonly name: string;
   readonly onNote: (note: string) => void;
 }

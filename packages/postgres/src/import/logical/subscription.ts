@@ -5,7 +5,6 @@
 import { PostgresError } from '@understudy/core/cluster';
 import { type Definitions, listDefinitionChanges, parseSchemaDump } from '@understudy/core/import';
 import pg from 'pg';
-import type { Endpoint } from '../../client/connection.ts';
 import { formatConninfo } from '../../client/conninfo.ts';
 import { UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { allowOwnersToLoad, DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
@@ -17,22 +16,17 @@ import {
   SCHEMA_FINGERPRINT_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
-import { FollowedTables } from './followed-tables.ts';
+import { FollowedTables, type FollowedTablesOptions } from './followed-tables.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { Obstacle, querySource, START_AGAIN } from './obstacles.ts';
 
 /** The options for replicating one database. `source` and `target` identify that database on each side. */
-export interface SubscriptionOptions {
-  readonly source: Endpoint;
-  readonly target: Endpoint;
-  /** The name of the publication, the slot and the subscription. */
-  readonly name: string;
+export interface SubscriptionOptions extends FollowedTablesOptions {
   /** The path of a file with the source's password. */
   readonly passfile: string;
   readonly programs: DumpProgramRunner;
   /** The target's major version. */
   readonly targetMajor: number;
-  readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
 }
 

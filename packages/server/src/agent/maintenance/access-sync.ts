@@ -84,8 +84,8 @@ export class AccessRulesSync {
     // A missing file is restored with the rules of Understudy's own roles, before the server starts.
     if (text === '') return;
     if (this.#failure === null && text === this.#synced?.text && version === this.#synced.version) return;
-    const transport = { hasMachineTls: spec.settings.tlsDirectory !== null };
-    const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, transport), spec);
+    const hasTls = spec.settings.tlsDirectory !== null;
+    const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, hasTls), spec);
     if (wanted !== text) return await this.#write(wanted);
     // The previous agent may have ended between writing the file and the reload.
     if (this.#synced === null && access !== undefined && this.#server.pid !== null) this.#server.reload();
