@@ -42,21 +42,8 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
   // A claim never passes to a member without data, because the claimant may be running initdb.
   const chosen = membersWithData[0] ?? state.proposal?.by ?? ids.find(id => canBecomePrimary(state.members[id]));
   if (chosen !== view.self) return [];
-  if (state.proposal?.by !== view.self) {
-    const proposal = {
-      term: getHighestTerm(state) + 1,
-      by: view.self,
-      trigger: 'bootstrap',
-      atMs: view.wallMs,
-      noticedMs: 0,
-    } as const;
-    return [
-      createStateChangeDecision(
-        { ...state, proposal },
-        `The cluster has no primary yet. ${view.self} is being set up as the first one.`,
-      ),
-    ];
-  }
+  if (state.proposal?.by !== view.self)
+    return claimBootstrap(view, `The cluster has no primary yet. ${view.self} is being set up as the first one.`);
   const { server } = report;
   if (server.kind === 'absent')
     return [
@@ -76,6 +63,13 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
       timeline: server.timeline,
     }),
   ];
+}
+
+/** Claims the bootstrap for this member by proposing a term. */
+export function claimBootstrap({ state, self, wallMs }: AgentView, reason: string): readonly AgentDecision[] {
+  const term = getHighestTerm(state) + 1;
+  const proposal = { term, by: self, trigger: 'bootstrap', atMs: wallMs, noticedMs: 0 } as const;
+  return [createStateChangeDecision({ ...state, proposal }, reason)];
 }
 
 /** Returns the live members that have a data directory of this cluster, sorted by name. */

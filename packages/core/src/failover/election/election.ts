@@ -329,22 +329,11 @@ function chooseWinnerWithDataLoss(
     )!;
   const knownLossBytes = estimateLostWalBytes(view, rule, winner.walEnd);
   const lostBytes = Math.max(knownLossBytes ?? 0, lagBytes(furthestWalEnd.lsn, winner.walEnd.lsn));
-  if (isLossAccepted)
-    return {
-      kind: 'winner',
-      winner,
-      lostBytes,
-      isLossless: false,
-      justification: `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`,
-    };
-  if (knownLossBytes === null || knownLossBytes > view.state.durability.maxLossBytes) return null;
-  return {
-    kind: 'winner',
-    winner,
-    lostBytes,
-    isLossless: false,
-    justification: `asynchronous durability allows the loss of ${lostBytes} bytes`,
-  };
+  if (!isLossAccepted && (knownLossBytes === null || knownLossBytes > view.state.durability.maxLossBytes)) return null;
+  const justification = isLossAccepted
+    ? `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`
+    : `asynchronous durability allows the loss of ${lostBytes} bytes`;
+  return { kind: 'winner', winner, lostBytes, isLossless: false, justification };
 }
 
 /**

@@ -22,10 +22,11 @@ import {
   formatReplicaApplicationName,
   isWalAncestor,
   lagBytes,
+  type MemberSpec,
   maxLsn,
   parseAnyApplicationName,
 } from '../../cluster/index.ts';
-import type { AgentDecision } from '../model/action.ts';
+import type { AgentAction, AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
@@ -343,14 +344,7 @@ function rewindOrReclone(
   if (isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   const spec = view.state.members[rule.primary];
   if (spec === undefined) return [];
-  const action = {
-    kind: 'rejoin',
-    primary: rule.primary,
-    host: spec.host,
-    port: spec.port,
-    fromLsn,
-    walEndLsn: walEnd.lsn,
-  } as const;
+  const action = createRejoinAction(spec, fromLsn, walEnd);
   const reason = `Its WAL goes ${formatBytes(divergedBytes)} past ${formatLsn(fromLsn)}, where the timeline of the primary forked off.`;
   return [
     createDecision(action, reason, {
@@ -428,4 +422,9 @@ export function decideToCloneFromMember(
 export function decideRepairAlarm(view: AgentView): readonly AgentDecision[] {
   const { attempts } = view.local.repair;
   return attempts >= view.config.repairAttempts ? [createAlarmDecision('repair-failed', { attempts })] : [];
+}
+
+/** Returns the action that discards the WAL after `fromLsn`, so that this member can follow the given one. */
+export function createRejoinAction({ id, host, port }: MemberSpec, fromLsn: bigint, walEnd: WalPosition): AgentAction {
+  return { kind: 'rejoin', primary: id, host, port, fromLsn, walEndLsn: walEnd.lsn };
 }

@@ -3,7 +3,7 @@
 // then clone the leader.
 
 import type { MemberId } from '../../cluster/index.ts';
-import { listMembersWithData } from '../election/bootstrap.ts';
+import { claimBootstrap, listMembersWithData } from '../election/bootstrap.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import { chooseSourceServer } from '../model/standby-source.ts';
@@ -11,7 +11,6 @@ import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
   createStateChangeDecision,
-  getHighestTerm,
   getLocalMemberReport,
   hasRepairBackoffElapsed,
   isMemberLive,
@@ -29,21 +28,8 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
   if (membersWithData.length > 1 && membersWithData.includes(self))
     return [createAlarmDecision('several-data-directories', { members: membersWithData.join(', ') })];
   if (chooseBootstrapMember(view, membersWithData, nowMs) !== self) return [];
-  if (state.proposal?.by !== self) {
-    const proposal = {
-      term: getHighestTerm(state) + 1,
-      by: self,
-      trigger: 'bootstrap',
-      atMs: view.wallMs,
-      noticedMs: 0,
-    } as const;
-    return [
-      createStateChangeDecision(
-        { ...state, proposal },
-        `The standby cluster is new: ${self} will take a base backup of the source cluster.`,
-      ),
-    ];
-  }
+  if (state.proposal?.by !== self)
+    return claimBootstrap(view, `The standby cluster is new: ${self} will take a base backup of the source cluster.`);
   const observation = view.local.sourceCluster ?? null;
   if (report.server.kind === 'absent') {
     if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);

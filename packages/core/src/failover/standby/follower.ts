@@ -25,6 +25,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 import {
+  createRejoinAction,
   decideRepairAlarm,
   decideToCloneFromMember,
   decideToRebuild,
@@ -122,14 +123,7 @@ function rewindOrReclone(
   const leader = getMemberReport(view, rule.primary)?.server;
   const isLeaderStreaming = leader?.kind === 'replica' && leader.receiver?.streaming;
   if (spec === undefined || !isLeaderStreaming || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
-  const action = {
-    kind: 'rejoin',
-    primary: rule.primary,
-    host: spec.host,
-    port: spec.port,
-    fromLsn,
-    walEndLsn: walEnd.lsn,
-  } as const;
+  const action = createRejoinAction(spec, fromLsn, walEnd);
   const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the timeline of the source cluster forked off.`;
   return [
     createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(walEnd.lsn) }),
