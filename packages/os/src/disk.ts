@@ -3,7 +3,7 @@
 import { dirname, join, resolve } from 'node:path';
 import { formatBytes, PostgresError } from '@understudy/core/cluster';
 import type { OsAccount } from './account.ts';
-import { errnoOf } from './errno.ts';
+import { errnoOf, nullIfThrows } from './errno.ts';
 import { chownToAccount } from './files.ts';
 import { constants, open, readdir, readFile, readFileSync, readlink, rm, stat, statfs } from './fs.ts';
 
@@ -134,11 +134,9 @@ async function listLogDirectories(dataDirectory: string, postmasterPid: number |
  */
 export function countCompletedWrites(device: bigint): number | null {
   const [major, minor] = [(device >> 8n) & 0xfffn, (device & 0xffn) | ((device >> 12n) & 0xfff00n)];
-  try {
-    return Number(readFileSync(`/sys/dev/block/${major}:${minor}/stat`, 'utf8').trim().split(/ +/)[4]);
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() =>
+    Number(readFileSync(`/sys/dev/block/${major}:${minor}/stat`, 'utf8').trim().split(/ +/)[4]),
+  );
 }
 
 /**

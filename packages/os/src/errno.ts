@@ -15,3 +15,12 @@ export function nullIfMissing(error: unknown): null {
 export function nullIfNoSuchPath(error: unknown): null {
   return errnoOf(error) === 'ENOTDIR' ? null : nullIfMissing(error);
 }
+
+/** Returns the result of a synchronous function, or null if the function throws. */
+export function nullIfThrows<T>(read: () => T): T | null {
+  try {
+    return read();
+  } catch {
+    return null;
+  }
+}

@@ -29,7 +29,7 @@ export {
   getSharedMemoryBytes,
   isDiskFullError,
 } from './disk.ts';
-export { errnoOf, nullIfMissing, nullIfNoSuchPath } from './errno.ts';
+export { errnoOf, nullIfMissing, nullIfNoSuchPath, nullIfThrows } from './errno.ts';
 export {
   chownToAccount,
   exists,

@@ -4,6 +4,7 @@
 // (InitPostmasterDeathWatchHandle in postmaster.c). On Linux, another process can open a second write end through
 // /proc.
 
+import { nullIfThrows } from './errno.ts';
 import { closeSync, constants, openSync, readdirSync, readlinkSync } from './fs.ts';
 
 /** An open write end of a postmaster's pipe. */
@@ -34,9 +35,5 @@ export function openPostmasterPipe(pid: number): PostmasterPipe {
 
 /** The postmaster closes the socket of each new connection at once, so a listed descriptor may be gone. */
 function readLinkIfPresent(path: string): string | null {
-  try {
-    return readlinkSync(path);
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => readlinkSync(path));
 }

@@ -1,6 +1,7 @@
 // Reads the scheduler state of a server's processes from /proc, so that the agent can distinguish a hung server from
 // one that is short of CPU or waiting for its disk.
 
+import { nullIfThrows } from './errno.ts';
 import { readdirSync, readFileSync, readlinkSync } from './fs.ts';
 
 /** The state of a server's processes, obtained without querying the server. */
@@ -137,11 +138,7 @@ function parseProcessState(stat: string): string {
 
 /** Returns the calling thread's path below /proc, such as `12/task/15`, or null outside Linux. */
 export function findCurrentTask(): string | null {
-  try {
-    return readlinkSync('/proc/thread-self');
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => readlinkSync('/proc/thread-self'));
 }
 
 /** Returns how long a task (a path below /proc) has waited for a CPU in total, or null if that cannot be read. */
@@ -180,9 +177,5 @@ export function parseSchedstatCpuWaitMs(text: string): number {
 }
 
 function tryRead(path: string): string | null {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => readFileSync(path, 'utf8'));
 }

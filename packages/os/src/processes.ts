@@ -4,7 +4,7 @@ import { execFile } from 'node:child_process';
 import { isAbsolute } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { errnoOf } from './errno.ts';
+import { errnoOf, nullIfThrows } from './errno.ts';
 import { exists } from './files.ts';
 import { readdir, readFileSync, readlink, realpath } from './fs.ts';
 
@@ -106,11 +106,7 @@ async function readAllProcesses(): Promise<readonly ProcessInfo[]> {
  * process, which is CPU time that a failover needs.
  */
 function readProcess(pid: number): ProcessInfo | null {
-  try {
-    return parseProcStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => parseProcStat(readFileSync(`/proc/${pid}/stat`, 'utf8')));
 }
 
 /**
@@ -205,11 +201,7 @@ export function isPidInUse(pid: number): boolean {
 
 /** Sends a signal, and returns false if that fails, as it does when the process has exited. */
 export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
-  try {
-    return process.kill(pid, signal);
-  } catch {
-    return false;
-  }
+  return nullIfThrows(() => process.kill(pid, signal)) ?? false;
 }
 
 /** Sends a signal, unless the process has already exited. Throws any other error, such as EPERM. */

@@ -163,6 +163,16 @@ export interface ManagedConfigInputs {
   readonly passfile: string;
 }
 
+/** Returns the inputs for a member's data directory, or for the directory that is to replace it. */
+export function buildManagedConfigInputs(
+  { account, paths, provider, settings }: Omit<ServerSpec, 'credentials'>,
+  replication: ReplicationSettings,
+  dataDirectory: string = paths.dataDirectory,
+): ManagedConfigInputs {
+  const passfile = passfilePath(paths.passfileDirectory, replication.upstream?.applicationName ?? 'none');
+  return { account, dataDirectory, major: provider.version.major, settings, replication, passfile };
+}
+
 /**
  * Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from
  * postgresql.auto.conf. The changes take effect at the next start or reload.
@@ -244,25 +254,12 @@ function withChecksum(text: string, dataDirectory: string): string {
  * Returns the text of understudy.conf, and the text that it should have. If the replication settings are lost, the
  * latter isolates the server, until the agent sets them as it does after a start.
  */
-export async function readManagedConfig({
-  account,
-  paths,
-  provider,
-  settings,
-}: ServerSpec): Promise<{ readonly text: string; readonly wanted: string }> {
-  const { dataDirectory } = paths;
+export async function readManagedConfig(spec: ServerSpec): Promise<{ readonly text: string; readonly wanted: string }> {
+  const { dataDirectory } = spec.paths;
   const text = await readIfExists(managedConfigPath(dataDirectory));
   if (text === withChecksum(text, dataDirectory)) return { text, wanted: text };
   const replication = parseReplicationSettings(text) ?? ISOLATED_REPLICATION_SETTINGS;
-  const passfile = passfilePath(paths.passfileDirectory, replication.upstream?.applicationName ?? 'none');
-  const wanted = renderManagedConfig({
-    account,
-    dataDirectory,
-    major: provider.version.major,
-    settings,
-    replication,
-    passfile,
-  });
+  const wanted = renderManagedConfig(buildManagedConfigInputs(spec, replication));
   // An older version wrote no checksum.
   return { text, wanted: withChecksum(text, dataDirectory) === wanted ? text : wanted };
 }

@@ -12,6 +12,7 @@ import {
   type SourceTlsSettings,
 } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
+import { nullIfThrows } from '@understudy/os';
 import { PEER_TIMES } from '@understudy/os/lost-peers';
 import { formatConninfo, formatSessionOptions } from '../client/conninfo.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
@@ -380,11 +381,7 @@ const REPLICATION_SETTINGS_LINE_PREFIX = '# state: ';
 export function parseReplicationSettings(config: string): ReplicationSettings | null {
   const line = config.split('\n', 1)[0] ?? '';
   if (!line.startsWith(REPLICATION_SETTINGS_LINE_PREFIX)) return null;
-  try {
-    return JSON.parse(line.slice(REPLICATION_SETTINGS_LINE_PREFIX.length)) as ReplicationSettings;
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => JSON.parse(line.slice(REPLICATION_SETTINGS_LINE_PREFIX.length)) as ReplicationSettings);
 }
 
 export function renderConfFile(comment: string, lines: readonly (readonly [string, string])[]): string {

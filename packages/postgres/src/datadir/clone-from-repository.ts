@@ -16,10 +16,15 @@ import {
 import { readdir, rename, rm } from '@understudy/os/fs';
 import { type Connection, withConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
-import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
+import { removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { ISOLATED_REPLICATION_SETTINGS, memberTlsFiles } from '../config/settings.ts';
-import { createMissingSettingsFiles, USER_CONFIG_FILES, writeManagedSettingsFiles } from '../config/settings-files.ts';
+import {
+  buildManagedConfigInputs,
+  createMissingSettingsFiles,
+  USER_CONFIG_FILES,
+  writeManagedSettingsFiles,
+} from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readLogSize, readLogTail } from '../instance/log-file.ts';
@@ -172,17 +177,10 @@ async function runStandbyUntilCaughtUp(
 ): Promise<void> {
   const { account, credentials, paths, provider, settings } = spec;
   const applicationName = `understudy_copy_${randomBytes(4).toString('hex')}`;
-  await writeManagedSettingsFiles({
-    account,
-    dataDirectory: staging,
-    major: provider.version.major,
-    settings: { ...settings, applyDelayMs: 0 },
-    replication: {
-      ...ISOLATED_REPLICATION_SETTINGS,
-      upstream: { host: source.host, port: source.port, applicationName, slotName },
-    },
-    passfile: passfilePath(paths.passfileDirectory, applicationName),
-  });
+  const upstream = { host: source.host, port: source.port, applicationName, slotName };
+  const replication = { ...ISOLATED_REPLICATION_SETTINGS, upstream };
+  const undelayed = { ...spec, settings: { ...settings, applyDelayMs: 0 } };
+  await writeManagedSettingsFiles(buildManagedConfigInputs(undelayed, replication, staging));
   await rm(join(staging, 'recovery.signal'), { force: true });
   await writeFileAtomically(account, join(staging, 'standby.signal'), '');
   const recoveryArgs = [

@@ -2,20 +2,14 @@
 
 import { dirname } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
-import { exists, makePrivateDirectory, type OsAccount, syncDirectory, syncTree } from '@understudy/os';
+import { exists, makePrivateDirectory, syncDirectory, syncTree } from '@understudy/os';
 import { rename, rm } from '@understudy/os/fs';
-import { passfilePath } from '../config/passfile.ts';
-import { ISOLATED_REPLICATION_SETTINGS, type ServerSettings } from '../config/settings.ts';
-import { writeManagedSettingsFiles } from '../config/settings-files.ts';
-import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
-import type { PostgresProvider } from '../install/provider.ts';
+import { ISOLATED_REPLICATION_SETTINGS } from '../config/settings.ts';
+import { buildManagedConfigInputs, writeManagedSettingsFiles } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { stagingDirectoryPath } from '../formats/layout.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
 import { moveWalToSavedLocation, removeSavedWalLocation } from './wal-location.ts';
-
-interface MemberAccountAndPaths {
-  readonly account: OsAccount | null;
-  readonly paths: MemberPaths;
-}
 
 /**
  * Creates a data directory atomically. `populate` writes a staging directory, which is synced and then renamed into
@@ -23,7 +17,7 @@ interface MemberAccountAndPaths {
  * Throws `data-directory-foreign` if the directory exists, and the errors of `populate`.
  */
 export async function createDataDirectoryAtomically<T>(
-  { account, paths }: MemberAccountAndPaths,
+  { account, paths }: Pick<ServerSpec, 'account' | 'paths'>,
   populate: (staging: string) => Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
@@ -45,7 +39,7 @@ export async function createDataDirectoryAtomically<T>(
 
 /** Syncs the complete staging directory, and renames it to the data directory. Throws the signal's reason. */
 export async function installStagingDirectory(
-  { account, paths }: MemberAccountAndPaths,
+  { account, paths }: Pick<ServerSpec, 'account' | 'paths'>,
   signal?: AbortSignal,
 ): Promise<void> {
   const staging = stagingDirectoryPath(paths);
@@ -59,21 +53,8 @@ export async function installStagingDirectory(
 
 /** Writes the settings files for an isolated server, which has no upstream and cannot confirm commits to clients. */
 export async function writeIsolatedServerSettings(
-  {
-    account,
-    paths,
-    provider,
-    settings,
-  }: MemberAccountAndPaths & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
+  spec: Omit<ServerSpec, 'credentials'>,
   dataDirectory: string,
 ): Promise<void> {
-  const passfile = passfilePath(paths.passfileDirectory, 'none');
-  await writeManagedSettingsFiles({
-    account,
-    dataDirectory,
-    major: provider.version.major,
-    settings,
-    replication: ISOLATED_REPLICATION_SETTINGS,
-    passfile,
-  });
+  await writeManagedSettingsFiles(buildManagedConfigInputs(spec, ISOLATED_REPLICATION_SETTINGS, dataDirectory));
 }

@@ -101,23 +101,14 @@ export async function findLogicalCopyObstacles(
         ),
       );
   }
-  return [...obstacles, ...(await runChecks(source, reachable, checks))];
+  return [...obstacles, ...(await checkDatabases(source, reachable, { checks }))];
 }
 
-/** Returns an obstacle for each kind of data that the role cannot read. Throws the errors of withConnection. */
-export function findUnreadableObjects(
+/** Returns an obstacle for each failed check, by default of unreadable data. Throws the errors of withConnection. */
+export async function checkDatabases(
   source: Endpoint,
   databases: readonly string[],
-  signal: AbortSignal,
-): Promise<readonly CheckResult[]> {
-  return runChecks(source, databases, READ_CHECKS, signal);
-}
-
-async function runChecks(
-  source: Endpoint,
-  databases: readonly string[],
-  checks: readonly DatabaseCheck[],
-  signal?: AbortSignal,
+  { checks = READ_CHECKS, signal }: { readonly checks?: readonly DatabaseCheck[]; readonly signal?: AbortSignal },
 ): Promise<readonly CheckResult[]> {
   const obstacles: CheckResult[] = [];
   for (const { sql, problem, advice } of checks) {

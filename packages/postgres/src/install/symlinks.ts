@@ -2,7 +2,7 @@
 // not run.
 
 import { dirname, join, relative } from 'node:path';
-import { errnoOf } from '@understudy/os';
+import { errnoOf, nullIfMissing } from '@understudy/os';
 import { lstat, readFile, symlink } from '@understudy/os/fs';
 
 /**
@@ -17,13 +17,9 @@ interface SymlinkEntry {
 }
 
 async function readEntries(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
-  try {
-    return JSON.parse(await readFile(join(packageDirectory, 'native', 'pg-symlinks.json'), 'utf8')) as SymlinkEntry[];
-  } catch (error) {
-    // A package that needs no links has no list.
-    if (errnoOf(error) === 'ENOENT') return [];
-    throw error;
-  }
+  const text = await readFile(join(packageDirectory, 'native', 'pg-symlinks.json'), 'utf8').catch(nullIfMissing);
+  // A package that needs no links has no list.
+  return JSON.parse(text ?? '[]') as SymlinkEntry[];
 }
 
 /** Returns the links of the embedded package that do not exist yet. */

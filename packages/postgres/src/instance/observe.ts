@@ -290,7 +290,7 @@ function readReceiverDetails(row: QueryRow): WalReceiverDetails {
   };
 }
 
-function readSender(row: QueryRow): WalSender {
+export function readSender(row: QueryRow): WalSender {
   return {
     applicationName: row['application_name'] ?? '',
     state: row['state'] ?? '',

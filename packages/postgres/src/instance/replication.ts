@@ -12,6 +12,7 @@ import { restoreIncludes } from '../config/file-repairs.ts';
 import { passfilePath, removePassfiles, updatePassfile, writePassfile } from '../config/passfile.ts';
 import { primaryConninfo, type ReplicationSettings, type Upstream } from '../config/settings.ts';
 import {
+  buildManagedConfigInputs,
   fsyncManagedConfig,
   loadReplicationSettings,
   writeManagedConfigWithoutFsync,
@@ -23,6 +24,7 @@ import {
   renderSynchronousStandbyNames,
   type SynchronousStandbyNames,
 } from '../config/synchronous-names.ts';
+import { readSender } from './observe.ts';
 import { queryDuringRecovery, type RunningServer } from './running-server.ts';
 import { waitUntilSyncRepEnforced } from './sync-commit-check.ts';
 
@@ -52,20 +54,12 @@ async function writeSettingsAndPassfile(
   spec: ServerSpec,
   replication: ReplicationSettings,
 ): Promise<void> {
-  const { account, paths, provider, settings } = spec;
+  const { account, paths } = spec;
   const { upstream } = replication;
   if (upstream)
     await writePassfile(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
   else await removePassfiles(paths.passfileDirectory);
-  const { major } = provider.version;
-  await write({
-    account,
-    dataDirectory: paths.dataDirectory,
-    major,
-    settings,
-    replication,
-    passfile: upstreamPassfile(spec, upstream),
-  });
+  await write(buildManagedConfigInputs(spec, replication));
 }
 
 /** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
@@ -190,10 +184,7 @@ async function applySynchronousNames(
   const isInEffect = ([setting, senders]: readonly (readonly QueryRow[])[]): boolean => {
     const row = setting?.[0];
     if (row?.['names'] !== expected) return false;
-    return (
-      row['in_recovery'] === 't' ||
-      haveWalSendersLoadedStandbyNames(expected, (senders ?? []).map(parseWalSenderSyncRow))
-    );
+    return row['in_recovery'] === 't' || haveWalSendersLoadedStandbyNames(expected, (senders ?? []).map(readSender));
   };
   await pollServerUntil(
     running,
@@ -230,14 +221,6 @@ export async function setAsyncStandbySlots(
   await updateRunningReplicationSettings(spec, { ...replication, asyncStandbySlots });
   await fsyncManagedConfig(spec.paths.dataDirectory);
   running.reload();
-}
-
-function parseWalSenderSyncRow(row: QueryRow): { applicationName: string; state: string; syncPriority: number } {
-  return {
-    applicationName: row['application_name'] ?? '',
-    state: row['state'] ?? '',
-    syncPriority: Number(row['sync_priority']),
-  };
 }
 
 /**

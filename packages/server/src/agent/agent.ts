@@ -167,17 +167,14 @@ export class Agent {
     });
     this.#transitionEvents = new TransitionEventEmitter(options.member, emit);
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
+    const context = { member: options.member, server: deps.server, now: monotonicMs, emit, log };
     this.#maintenance = new ServerMaintenance({
+      ...context,
       rebuildsIndexes: options.rebuildsIndexes,
       monitor: this.#monitor,
       store: this.#storeClient,
       wake: () => this.wake(),
-      member: options.member,
-      server: deps.server,
-      now: monotonicMs,
       maintenanceClock,
-      emit,
-      log,
     });
     this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
     this.#settingsRollback = new SettingsRollback(deps.server, () => this.#storeClient.state);
@@ -195,12 +192,9 @@ export class Agent {
       this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );
     this.#replayGuard = new ReplayGuard({
-      server: deps.server,
-      now: monotonicMs,
+      ...context,
       view: () => (this.#stopping ? null : this.#buildView()),
       publishReport: () => this.#publishReport(this.#buildReport(), monotonicMs()),
-      emit,
-      log,
     });
     this.#remoteApply = new RemoteApplyMonitor(deps.server, monotonicMs);
     this.#commitProbe = new PrimaryCommitProbe(deps.server);
@@ -213,8 +207,7 @@ export class Agent {
       log,
     );
     this.#executor = new ActionExecutor({
-      member: options.member,
-      server: deps.server,
+      ...context,
       binaries: deps.binaries,
       repository: options.repository,
       termPromiseFile: deps.termPromiseFile,
@@ -223,12 +216,9 @@ export class Agent {
       settingsRollback: this.#settingsRollback,
       monitor: this.#monitor,
       promotionMarker: deps.promotionMarker,
-      now: monotonicMs,
       systemId: () => requireSystemId(this.#storeClient.state?.systemId ?? null),
       clusterState: () => this.#storeClient.state,
       isOnlyMemberOnHost: () => isOnlyMemberOnHost(this.#storeClient.state ?? { members: {} }, options.member),
-      emit,
-      log,
       onLeftCluster: deps.onLeftCluster,
     });
   }

@@ -3,13 +3,7 @@
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade } from './facade.ts';
-import {
-  createOperationGuards,
-  DEFAULT_TIMEOUT_MS,
-  readJsonBody,
-  timeoutMsSchema,
-  validateRequest,
-} from './operations.ts';
+import { createOperationGuards, DEFAULT_TIMEOUT_MS, readBody, timeoutMsSchema } from './operations.ts';
 
 interface AccessChangeBody {
   readonly rules: string | null;
@@ -27,7 +21,7 @@ export function addAccessRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.get('/access', ...guards, c => c.json({ rules: facade.access.read() }));
   app.post('/access', ...guards, async c => {
-    const { rules, dryRun, timeoutMs } = validateRequest(accessChangeSchema, await readJsonBody(c));
+    const { rules, dryRun, timeoutMs } = await readBody(accessChangeSchema, c);
     return c.json(await facade.access.replace(rules, dryRun ?? false, timeoutMs ?? DEFAULT_TIMEOUT_MS.normal));
   });
 }

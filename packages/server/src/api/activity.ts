@@ -4,7 +4,7 @@ import { type ClientFilter, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade } from './facade.ts';
-import { createOperationGuards, readJsonBody, timeoutMsSchema, validateRequest } from './operations.ts';
+import { createOperationGuards, readBody, timeoutMsSchema } from './operations.ts';
 import type { ActivityAction } from './types.ts';
 
 const nameSchema = z.string().min(1).max(MAX_NAME_BYTES).optional();
@@ -32,7 +32,7 @@ export function addActivityRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.get('/activity', ...guards, async c => c.json(await facade.activity.list()));
   app.post('/activity', ...guards, async c => {
-    const { action, id, role, database } = validateRequest(stopActivitySchema, await readJsonBody(c));
+    const { action, id, role, database } = await readBody(stopActivitySchema, c);
     return c.json(
       await (id === undefined
         ? facade.activity.terminateClients({ role, database })

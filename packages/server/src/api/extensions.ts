@@ -3,13 +3,7 @@
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { AddExtensionRequest, ClusterFacade } from './facade.ts';
-import {
-  createOperationGuards,
-  DEFAULT_TIMEOUT_MS,
-  readJsonBody,
-  timeoutMsSchema,
-  validateRequest,
-} from './operations.ts';
+import { createOperationGuards, DEFAULT_TIMEOUT_MS, readBody, timeoutMsSchema, validateRequest } from './operations.ts';
 
 export const addExtensionSchema: z.ZodType<AddExtensionRequest & { readonly timeoutMs?: number | undefined }> =
   z.strictObject({
@@ -27,10 +21,7 @@ const statisticsQuerySchema = z.object({
 export function addExtensionRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.post('/extensions', ...guards, async c => {
-    const { timeoutMs = DEFAULT_TIMEOUT_MS.long, ...request } = validateRequest(
-      addExtensionSchema,
-      await readJsonBody(c),
-    );
+    const { timeoutMs = DEFAULT_TIMEOUT_MS.long, ...request } = await readBody(addExtensionSchema, c);
     return c.json(await facade.extensions.add(request, timeoutMs));
   });
   app.get('/statement-statistics', ...guards, async c => {

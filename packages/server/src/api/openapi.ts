@@ -200,62 +200,37 @@ function operationPaths(): Json {
     };
     return [path.replace(':id', '{id}'), { [method]: operation }];
   });
+  const read = (summary: string, ...response: Parameters<typeof jsonResponse>) => ({
+    summary,
+    security,
+    responses: { 200: jsonResponse(...response), default: ERROR_RESPONSE },
+  });
+  const change = (summary: string, body: z.ZodType) => ({
+    ...read(summary, 'OperationResult', 'Done.'),
+    requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(body) } } },
+  });
   return {
     ...Object.fromEntries(paths),
     '/settings': {
-      get: {
-        summary: "The cluster's PostgreSQL settings, and the values on each member.",
-        security,
-        responses: { 200: jsonResponse('Settings', 'The settings.'), default: ERROR_RESPONSE },
-      },
-      post: {
-        summary: 'Change PostgreSQL settings on all members.',
-        security,
-        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(settingsChangeSchema) } } },
-        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
-      },
+      get: read("The cluster's PostgreSQL settings, and the values on each member.", 'Settings', 'The settings.'),
+      post: change('Change PostgreSQL settings on all members.', settingsChangeSchema),
     },
     '/activity': {
-      get: {
-        summary: 'What runs on all members.',
-        security,
-        responses: { 200: jsonResponse('Activity', 'The sessions, the oldest first.'), default: ERROR_RESPONSE },
-      },
-      post: {
-        summary: 'Cancel a statement, or terminate a session or all sessions of a role or database.',
-        security,
-        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(stopActivitySchema) } } },
-        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
-      },
+      get: read('What runs on all members.', 'Activity', 'The sessions, the oldest first.'),
+      post: change(
+        'Cancel a statement, or terminate a session or all sessions of a role or database.',
+        stopActivitySchema,
+      ),
     },
     '/extensions': {
-      post: {
-        summary: 'Install, preload and create an extension.',
-        security,
-        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(addExtensionSchema) } } },
-        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
-      },
+      post: change('Install, preload and create an extension.', addExtensionSchema),
     },
     '/access': {
-      get: {
-        summary: "The cluster's access rules.",
-        security,
-        responses: { 200: jsonResponse('Access', 'The rules, or null if there are none.'), default: ERROR_RESPONSE },
-      },
-      post: {
-        summary: 'Replace the access rules of all routers and members.',
-        security,
-        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(accessChangeSchema) } } },
-        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
-      },
+      get: read("The cluster's access rules.", 'Access', 'The rules, or null if there are none.'),
+      post: change('Replace the access rules of all routers and members.', accessChangeSchema),
     },
     '/test': {
-      post: {
-        summary: "Inject a fault, or save or restore a snapshot of the application's database.",
-        security,
-        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(testActionSchema) } } },
-        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
-      },
+      post: change("Inject a fault, or save or restore a snapshot of the application's database.", testActionSchema),
     },
     '/tour': {
       get: tourOperation('The guided tour as far as it has come.', 'The tour.', {}),

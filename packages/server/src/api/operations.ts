@@ -231,8 +231,13 @@ function throwBodyTooLarge(): never {
   throw new UnderstudyError('bad-request', { why: `the body is larger than ${BODY_LIMIT_BYTES} bytes` });
 }
 
+/** Reads and validates the request's JSON body. Throws `bad-request`. */
+export async function readBody<T>(schema: z.ZodType<T>, c: Context): Promise<T> {
+  return validateRequest(schema, await readJsonBody(c));
+}
+
 /** Parses the request's body as JSON. An empty body counts as an empty object. Throws `bad-request`. */
-export async function readJsonBody(c: Context): Promise<unknown> {
+async function readJsonBody(c: Context): Promise<unknown> {
   const text = await c.req.text();
   try {
     return text.trim() === '' ? {} : JSON.parse(text);

@@ -9,7 +9,7 @@ import { describeClientFilter, stopActivitySchema } from './activity.ts';
 import { type ApiOptions, listGuardedReadPaths } from './create.ts';
 import { addErrorHandlers } from './errors.ts';
 import type { ExternalProxyStatus } from './external-proxy-status.ts';
-import { createOperationGuards, readJsonBody, validateRequest } from './operations.ts';
+import { createOperationGuards, readBody } from './operations.ts';
 import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import type { RouterStatus, SettingsResponse } from './types.ts';
 
@@ -128,7 +128,7 @@ function addExternalRoutes(app: Hono, facade: ProxyFacade): void {
     'a proxy for external servers only terminates by --role or --database. `SHOW understudy.clients` lists its clients';
   app.get('/activity', () => refuse(onlyByName));
   app.post('/activity', ...createOperationGuards(facade), async c => {
-    const { id, role, database } = validateRequest(stopActivitySchema, await readJsonBody(c));
+    const { id, role, database } = await readBody(stopActivitySchema, c);
     if (id !== undefined) refuse(onlyByName);
     const subject = describeClientFilter({ role, database });
     const { terminated = 0, isComplete } = await facade.terminate({ role, database });

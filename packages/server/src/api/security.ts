@@ -44,11 +44,7 @@ export function rejectCrossSiteRequests(): MiddlewareHandler {
 }
 
 function parseOriginHost(origin: string): string | null {
-  try {
-    return new URL(origin).host;
-  } catch {
-    return null;
-  }
+  return URL.canParse(origin) ? new URL(origin).host : null;
 }
 
 /** Requires the bearer token. The expected token is read again for each request, because it may have been rotated. */

@@ -4,13 +4,7 @@ import type { SettingChanges } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade } from './facade.ts';
-import {
-  createOperationGuards,
-  DEFAULT_TIMEOUT_MS,
-  readJsonBody,
-  timeoutMsSchema,
-  validateRequest,
-} from './operations.ts';
+import { createOperationGuards, DEFAULT_TIMEOUT_MS, readBody, timeoutMsSchema } from './operations.ts';
 
 interface SettingsChangeBody {
   readonly changes: SettingChanges;
@@ -31,7 +25,7 @@ export function addSettingsRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.get('/settings', ...guards, async c => c.json(await facade.settings.read()));
   app.post('/settings', ...guards, async c => {
-    const body = validateRequest(settingsChangeSchema, await readJsonBody(c));
+    const body = await readBody(settingsChangeSchema, c);
     const changes = Object.fromEntries(
       Object.entries(body.changes).map(([name, value]) => [name.toLowerCase(), value]),
     );

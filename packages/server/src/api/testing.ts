@@ -3,13 +3,7 @@
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade, TestAction } from './facade.ts';
-import {
-  createOperationGuards,
-  readJsonBody,
-  resolveMemberId,
-  timeoutMsSchema,
-  validateRequest,
-} from './operations.ts';
+import { createOperationGuards, readBody, resolveMemberId, timeoutMsSchema } from './operations.ts';
 import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
 
 const DEFAULT_TIMEOUT_MS = 120_000;
@@ -25,7 +19,7 @@ export const testActionSchema: z.ZodType<TestAction & { readonly timeoutMs?: num
 
 export function addTestingRoutes(app: Hono, facade: ClusterFacade): void {
   app.post('/test', ...createOperationGuards(facade), async c => {
-    const action = validateRequest(testActionSchema, await readJsonBody(c));
+    const action = await readBody(testActionSchema, c);
     if ('member' in action) resolveMemberId(facade, action.member);
     return c.json(await facade.testing.perform(action, action.timeoutMs ?? DEFAULT_TIMEOUT_MS));
   });

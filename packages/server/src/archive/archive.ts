@@ -34,7 +34,7 @@ import {
   walPositionToJson,
 } from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
-import { freeBuffer } from '@understudy/os';
+import { freeBuffer, nullIfThrows } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { parseRecord } from './records.ts';
@@ -492,23 +492,15 @@ export function toArchivedBackup({
 }
 
 function parseBackupRecord(name: string, content: Buffer): BackupRecord | null {
-  try {
-    const record = parseRecord<BackupRecord>('backup', name, content);
-    return name === `base/${record.id}/backup.json` ? record : null;
-  } catch {
-    return null;
-  }
+  const record = nullIfThrows(() => parseRecord<BackupRecord>('backup', name, content));
+  return record && name === `base/${record.id}/backup.json` ? record : null;
 }
 
 const historyObjectName = (timeline: number): string => `history/${timelineHistoryFileName(timeline)}`;
 
 /** Returns an empty history for a missing or malformed file. */
 function parseHistory(content: Buffer | null): TimelineHistory {
-  try {
-    return parseTimelineHistory(content?.toString('latin1') ?? '');
-  } catch {
-    return [];
-  }
+  return nullIfThrows(() => parseTimelineHistory(content?.toString('latin1') ?? '')) ?? [];
 }
 
 async function unpackWal({ name, startLsn, endLsn }: WalArchiveObject, compressed: Buffer): Promise<Buffer> {

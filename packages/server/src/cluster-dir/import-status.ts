@@ -1,6 +1,7 @@
 // The file in which an import reports to `status` and `cluster finish-import`, because the cluster has no API yet.
 
 import { type CopyProgress, formatBytes, formatCopyProgress } from '@understudy/core/cluster';
+import { nullIfThrows } from '@understudy/os';
 import { readFileSync, renameSync, writeFileSync } from '@understudy/os/fs';
 import type { ImportSlot } from '@understudy/postgres/external';
 import type { ClusterPaths } from './paths.ts';
@@ -51,11 +52,7 @@ export function writeImportStatus({ importStatus }: ImportStatusPaths, status: I
 
 /** Returns null if the file is missing, or was damaged by a power cut. */
 export function readImportStatus({ importStatus }: ImportStatusPaths): ImportStatus | null {
-  try {
-    return JSON.parse(readFileSync(importStatus, 'utf8')) as ImportStatus;
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => JSON.parse(readFileSync(importStatus, 'utf8')) as ImportStatus);
 }
 
 /** Returns a phrase such as `following 10.0.0.5:5432: 0 B behind`. */

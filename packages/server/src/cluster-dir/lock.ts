@@ -2,6 +2,7 @@
 // start time, so that a lock left by a dead process can be taken over safely.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isPidInUse, nullIfThrows } from '@understudy/os';
 import { link, lstatSync, readFile, readFileSync, rename, rm, statSync, writeFile } from '@understudy/os/fs';
 
 /** A held lock on a cluster directory. */
@@ -120,12 +121,7 @@ function parseLivePid(text: string): number | null {
 
 /** Returns true if the process exists. A zombie counts as dead, because in a container it may never be reaped. */
 export function isProcessAlive(pid: number): boolean {
-  try {
-    process.kill(pid, 0);
-  } catch (error) {
-    return (error as NodeJS.ErrnoException).code === 'EPERM';
-  }
-  return readProcStat(pid)?.state !== 'Z';
+  return isPidInUse(pid) && readProcStat(pid)?.state !== 'Z';
 }
 
 async function tryLink(from: string, to: string): Promise<boolean> {
@@ -147,11 +143,7 @@ function readOrNull(path: string): Promise<string | null> {
 }
 
 function readOrNullSync(path: string): string | null {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => readFileSync(path, 'utf8'));
 }
 
 /**

@@ -1,6 +1,7 @@
 // The runtime file, through which CLI commands find the address and the token of the running supervisor or member
 // service.
 
+import { nullIfThrows } from '@understudy/os';
 import { existsSync, readFileSync, rmSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 
@@ -25,11 +26,7 @@ export async function writeRuntimeFile(path: string, info: RuntimeFileContents):
 /** Returns null if the file is missing or unreadable. */
 export function readRuntimeFile(path: string): RuntimeFileContents | null {
   if (!existsSync(path)) return null;
-  try {
-    return JSON.parse(readFileSync(path, 'utf8')) as RuntimeFileContents;
-  } catch {
-    return null;
-  }
+  return nullIfThrows(() => JSON.parse(readFileSync(path, 'utf8')) as RuntimeFileContents);
 }
 
 export function removeRuntimeFile(path: string): void {

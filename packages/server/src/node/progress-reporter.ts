@@ -23,6 +23,8 @@ export class ProgressReporter {
 
   onMemberReport(report: MemberReport): void {
     const { id, operation, server } = report;
+    const show = (step: ClusterStartupStep, state: 'begin' | 'progress' | 'done', text: string): void =>
+      this.#listener({ kind: 'step', member: id, step, state, message: `${id}: ${text}` });
     const previousStep = this.#activeSteps.get(id);
     const activeStep = currentStep(report);
     if (server.kind === 'primary' || server.kind === 'replica') this.#shownFailures.delete(id);
@@ -32,30 +34,15 @@ export class ProgressReporter {
       if (hasFailed && report.failure === undefined) return;
       this.#activeSteps.delete(id);
       if (hasFailed) this.#showFailure(report, previousStep);
-      else
-        this.#listener({
-          kind: 'step',
-          member: id,
-          step: previousStep,
-          state: 'done',
-          message: `${id}: ${DONE_TEXT[previousStep]}`,
-        });
+      else show(previousStep, 'done', DONE_TEXT[previousStep]);
     }
     if (!activeStep) return;
     // A retry is not announced, so that a failure that repeats is shown once.
     if (previousStep !== activeStep && !this.#shownFailures.has(id))
-      this.#listener({
-        kind: 'step',
-        member: id,
-        step: activeStep,
-        state: 'begin',
-        message: `${id}: ${RUNNING_TEXT[activeStep]}`,
-      });
+      show(activeStep, 'begin', RUNNING_TEXT[activeStep]);
     this.#activeSteps.set(id, activeStep);
-    if (server.kind === 'starting' && server.replaying !== undefined) {
-      const message = `${id}: ${RUNNING_TEXT.start}, replaying WAL file ${server.replaying}`;
-      this.#listener({ kind: 'step', member: id, step: activeStep, state: 'progress', message });
-    }
+    if (server.kind === 'starting' && server.replaying !== undefined)
+      show(activeStep, 'progress', `${RUNNING_TEXT.start}, replaying WAL file ${server.replaying}`);
     if (operation?.kind === 'cloning' && server.kind === 'absent') {
       const { bytesDone, bytesTotal, elapsedMs = 0 } = operation;
       this.#listener({

@@ -124,6 +124,14 @@ export class OperationContext {
     }
   }
 
+  /** Returns the first step that is not `wait`, or the last one at the deadline, which is on the monotonic clock. */
+  async waitForStep<Step extends { readonly kind: string }>(nextStep: () => Step, deadlineAtMs: number): Promise<Step> {
+    let step = nextStep();
+    const isReady = (): boolean => (step = nextStep()).kind !== 'wait';
+    await this.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
+    return step;
+  }
+
   buildResult(message: string): OperationResult {
     return { message, member: null, term: this.state.rule?.term ?? null };
   }

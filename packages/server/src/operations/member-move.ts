@@ -2,7 +2,7 @@
 // primary, a switchover comes first.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type MemberMoveRequest, type MemberMoveStep, nextMemberMoveStep } from '@understudy/core/failover';
+import { type MemberMoveRequest, nextMemberMoveStep } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import type { OperationContext } from './context.ts';
 import type { PrimaryChanger } from './primary-change.ts';
@@ -20,7 +20,10 @@ export async function moveMember(
 ): Promise<OperationResult> {
   const deadlineAtMs = performance.now() + timeoutMs;
   for (;;) {
-    const step = await waitForNextStep(context, move, deadlineAtMs);
+    const step = await context.waitForStep(
+      () => nextMemberMoveStep(context.state, context.reports, move),
+      deadlineAtMs,
+    );
     const remainingMs = Math.max(1, deadlineAtMs - performance.now());
     switch (step.kind) {
       case 'switchover':
@@ -41,16 +44,4 @@ export async function moveMember(
         step satisfies never;
     }
   }
-}
-
-/** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-async function waitForNextStep(
-  context: OperationContext,
-  move: MemberMoveRequest,
-  deadlineAtMs: number,
-): Promise<MemberMoveStep> {
-  let step = nextMemberMoveStep(context.state, context.reports, move);
-  const isReady = (): boolean => (step = nextMemberMoveStep(context.state, context.reports, move)).kind !== 'wait';
-  await context.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
-  return step;
 }

@@ -75,8 +75,9 @@ export class RollingRestart {
     const deadlineAtMs = performance.now() + timeoutMs;
     const context = this.#context;
     const restarted: MemberId[] = [];
+    const nextStep = (): RestartStep => nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
     for (;;) {
-      const step = await this.#waitForNextStep(scope, deadlineAtMs);
+      const step = await context.waitForStep(nextStep, deadlineAtMs);
       await this.#stopIfSettingWasRolledBack(restarted);
       const remainingMs = Math.max(1, deadlineAtMs - performance.now());
       switch (step.kind) {
@@ -120,17 +121,6 @@ export class RollingRestart {
       const details = { member: id, names: rolledBack.names.join(', '), why: rolledBack.cause };
       throw new UnderstudyError('setting-rolled-back', details);
     }
-  }
-
-  /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-  async #waitForNextStep(scope: RollingRestartScope, deadlineAtMs: number): Promise<RestartStep> {
-    const context = this.#context;
-    const computeStep = (): RestartStep =>
-      nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
-    let step = computeStep();
-    const isReady = (): boolean => (step = computeStep()).kind !== 'wait';
-    await context.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
-    return step;
   }
 
   async #clearPersistedScope(scope: Extract<RollingRestartScope, { kind: 'postmasters' }>): Promise<void> {

@@ -140,3 +140,12 @@ export function pickSettingFlags(options: object): SettingsInput['flags'] {
     ]),
   );
 }
+
+/** Loads the settings for a command that has no flag for a setting except --data. Throws like `loadSettings`. */
+export function loadCommandSettings(
+  { env, cwd }: Pick<SettingsInput, 'env' | 'cwd'>,
+  command: string,
+  data?: string,
+): Promise<LoadedSettings> {
+  return loadSettings({ flags: { data }, env, cwd, command, configPath: null });
+}

@@ -6,6 +6,7 @@ import {
   deriveStateChangeEvents,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import { nullIfThrows } from '@understudy/os';
 import { readFileSync } from '@understudy/os/fs';
 import { type BackgroundWriter, openLogFile, rotatedLogPath } from '../log/background-writer.ts';
 import { notifyListeners } from '../store/listeners.ts';
@@ -75,11 +76,7 @@ export class EventLog {
  * starting.
  */
 function readOrEmpty(path: string): string {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch {
-    return '';
-  }
+  return nullIfThrows(() => readFileSync(path, 'utf8')) ?? '';
 }
 
 function parseEvents(text: string): readonly ClusterEvent[] {
@@ -91,10 +88,6 @@ function parseEvents(text: string): readonly ClusterEvent[] {
 
 /** Returns null for a truncated or invalid line. */
 function parseEvent(line: string): ClusterEvent | null {
-  try {
-    const event = JSON.parse(line) as Partial<ClusterEvent> | null;
-    return typeof event?.id === 'number' && typeof event.kind === 'string' ? (event as ClusterEvent) : null;
-  } catch {
-    return null;
-  }
+  const event = nullIfThrows(() => JSON.parse(line) as Partial<ClusterEvent> | null);
+  return typeof event?.id === 'number' && typeof event.kind === 'string' ? (event as ClusterEvent) : null;
 }

@@ -8,7 +8,7 @@ import { monotonicMs, pollUntil } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { readLogFromOffset, rotateLog } from '../../instance/log-file.ts';
-import { findUnreadableObjects } from '../preconditions.ts';
+import { checkDatabases } from '../preconditions.ts';
 import { runStatements } from './catalog.ts';
 import { describeFailure, isOutage, Obstacle, querySource, START_AGAIN, withSourceWatchdog } from './obstacles.ts';
 import type { DatabaseSubscription } from './subscription.ts';
@@ -115,11 +115,8 @@ export class SyncMonitor {
     this.#comparison = { ...this.#comparison, dueAtMs: 0 };
     await this.#readStatus();
     await this.#compare(true, signal);
-    const [unreadable] = await findUnreadableObjects(
-      source,
-      subscriptions.map(({ database }) => database),
-      signal,
-    );
+    const databases = subscriptions.map(({ database }) => database);
+    const [unreadable] = await checkDatabases(source, databases, { signal });
     if (unreadable) throw new Obstacle(`hides data. ${unreadable.message} ${unreadable.action?.slice(0, -1)}`);
     await this.#catchUp(signal);
   }

@@ -51,6 +51,7 @@ const MAX_TIMEOUT_FACTOR = 16;
 type LocalAction = Exclude<AgentAction, { kind: 'change-store' | 'alarm' }>;
 /** An action that changes the server and therefore takes time. */
 type ServerAction = Exclude<LocalAction, { kind: 'promise' | 'begin-confirm' | 'confirm' }>;
+type RepairAction = Extract<AgentAction, { kind: 'clone' | 'copy-source' | 'rejoin' }>;
 
 /** Executes actions on the local server. Only one slow operation runs at a time, and only a fence may interrupt it. */
 export class ActionExecutor {
@@ -227,7 +228,7 @@ export class ActionExecutor {
     inputs: AgentDecision['inputs'],
     signal: AbortSignal,
   ): Promise<void> {
-    const { server, localState, emit, member } = this.#context;
+    const { server, emit, member } = this.#context;
     switch (action.kind) {
       case 'initdb':
         await initializeDataDirectory({ ...server.spec, signal });
@@ -261,32 +262,12 @@ export class ActionExecutor {
         await server.stop(action.timeoutMs);
         return;
       case 'clone':
-        await replaceDataWithClone(this.#context, { ...action, reason }, signal, operation =>
-          this.#reportProgress(operation),
-        );
-        localState.recordRepairOutcome('done', this.#context.now());
-        return;
+      case 'copy-source':
+      case 'rejoin':
+        return await this.#repair(action, reason, signal);
       case 'follow-source':
         await this.#streamFromSourceCluster(action);
         emit('source-changed', reason, inputs);
-        return;
-      case 'copy-source':
-        await resyncFromSourceCluster(
-          this.#context,
-          { ...action, reason, timeoutFactor: this.#timeoutFactor },
-          signal,
-          operation => this.#reportProgress(operation),
-        );
-        localState.recordRepairOutcome('done', this.#context.now());
-        return;
-      case 'rejoin':
-        await rewindOrClone(
-          this.#context,
-          { ...action, reason, timeoutFactor: this.#timeoutFactor },
-          signal,
-          operation => this.#reportProgress(operation),
-        );
-        localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'slots':
         for (const name of action.ensure) await server.ensureSlot(name, this.#callTimeoutMs);
@@ -330,9 +311,15 @@ export class ActionExecutor {
     if (binaries.provider.version.major === server.spec.provider.version.major) server.setProvider(binaries.provider);
   }
 
-  #reportProgress(operation: MemberOperation): void {
+  async #repair(action: RepairAction, reason: string, signal: AbortSignal): Promise<void> {
+    const context = this.#context;
+    const request = { ...action, reason, timeoutFactor: this.#timeoutFactor };
     // The next heartbeat publishes it. Waking the agent for each block would take a large part of a clone's CPU time.
-    this.#operation = operation;
+    const onProgress = (operation: MemberOperation): void => void (this.#operation = operation);
+    if (request.kind === 'clone') await replaceDataWithClone(context, request, signal, onProgress);
+    else if (request.kind === 'rejoin') await rewindOrClone(context, request, signal, onProgress);
+    else await resyncFromSourceCluster(context, request, signal, onProgress);
+    context.localState.recordRepairOutcome('done', context.now());
   }
 
   /**

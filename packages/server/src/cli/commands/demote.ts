@@ -1,7 +1,7 @@
 // `understudy standby demote`: turns a cluster into a standby of another cluster.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { loadSettings } from '../../settings/load.ts';
+import { loadCommandSettings } from '../../settings/load.ts';
 import { type OperationCliOptions, printPlan, requireConfirmation, runOperation } from '../client/run-operation.ts';
 import { findRemoteUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -24,13 +24,7 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       help: 'understudy standby demote --help',
     });
   if (findRemoteUrl(context, options) === undefined) {
-    const loadedSettings = await loadSettings({
-      flags: { data: options.data },
-      env: context.env,
-      cwd: context.cwd,
-      command: 'standby demote',
-      configPath: null,
-    });
+    const loadedSettings = await loadCommandSettings(context, 'standby demote', options.data);
     const path = await findClusterDirectory(loadedSettings, context.cwd);
     if (inspectLocalCluster(path).supervisorPid === null)
       return await confirmAndDemoteOffline(context, options, path, standbyOf);

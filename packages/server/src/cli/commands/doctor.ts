@@ -1,7 +1,7 @@
 // `understudy doctor`: runs the checks that decide whether this machine can run a cluster, and prints their results.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import { loadSettings } from '../../settings/load.ts';
+import { loadCommandSettings } from '../../settings/load.ts';
 import { findLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { rewriteCommandHints } from '../context/command-hints.ts';
@@ -73,13 +73,7 @@ export async function run(
 }
 
 async function* checkMachine(context: CommandContext, options: CommonCliOptions): AsyncGenerator<DoctorResult> {
-  const loadedSettings = await loadSettings({
-    flags: { data: options.data },
-    env: context.env,
-    cwd: context.cwd,
-    command: 'doctor',
-    configPath: null,
-  });
+  const loadedSettings = await loadCommandSettings(context, 'doctor', options.data);
   const doctorContext = { loadedSettings, cluster: await findLocalCluster(context, options, 'doctor') };
   for (const check of CHECKS) yield await check(doctorContext);
   if (doctorContext.cluster.runtime) yield await checkOutputPlugins(context, options);

@@ -26,7 +26,7 @@ import {
 } from '../../provision/restore.ts';
 import { parseDropTable, stageRestoreBeforeDrop } from '../../provision/restore-before-drop.ts';
 import { commitMemberRestore, requireMemberCanRestore } from '../../provision/restore-member.ts';
-import { loadSettings } from '../../settings/load.ts';
+import { loadCommandSettings } from '../../settings/load.ts';
 import type { ServiceSettings } from '../../settings/service.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { stopClusterForRestore } from '../client/stop-cluster.ts';
@@ -125,15 +125,7 @@ async function prepareRestore(
   { to, before, backup, json }: RestoreCommandOptions,
   { paths, signal, member }: { paths: ClusterPaths; signal: AbortSignal; member: ServiceSettings | null },
 ): Promise<PreparedRestore> {
-  const { settings } =
-    member ??
-    (await loadSettings({
-      flags: {},
-      env: context.env,
-      cwd: context.cwd,
-      command: 'restore',
-      configPath: null,
-    }));
+  const { settings } = member ?? (await loadCommandSettings(context, 'restore'));
   const view = createProgressView(context.terminal);
   const stageOptions = {
     settings,

@@ -2,8 +2,8 @@
 
 import { dirname, join } from 'node:path';
 import { computeMemorySettings, computeMemoryShare, formatBytes } from '@understudy/core/cluster';
-import { getSharedMemoryBytes } from '@understudy/os';
-import { existsSync, readdirSync, statfsSync, statSync } from '@understudy/os/fs';
+import { freeBytesAt, getSharedMemoryBytes } from '@understudy/os';
+import { existsSync, readdirSync, statSync } from '@understudy/os/fs';
 import { listBinarySources } from '../../provision/binaries.ts';
 import { readMemoryFacts } from '../../provision/server-defaults.ts';
 import { type DoctorCheck, failedResult, passedResult, warningResult } from './check.ts';
@@ -49,9 +49,9 @@ export const checkOpenFileLimit: DoctorCheck = () => {
   );
 };
 
-export const checkSharedMemory: DoctorCheck = () => {
+export const checkSharedMemory: DoctorCheck = async () => {
   if (!existsSync('/dev/shm')) return passedResult('shared memory', 'no /dev/shm: PostgreSQL uses another type');
-  const free = freeBytesAt('/dev/shm');
+  const free = await freeBytesAt('/dev/shm');
   if (free >= SHARED_MEMORY_MIN_BYTES) return passedResult('shared memory', `${formatBytes(free)} free in /dev/shm`);
   return warningResult(
     'shared memory',
@@ -83,19 +83,12 @@ function listMemberDirectories(directory: string): readonly string[] {
   return existsSync(directory) ? readdirSync(directory).map(id => join(directory, id)) : [];
 }
 
-function freeBytesAt(path: string): number {
-  const { bavail, bsize } = statfsSync(path);
-  return bavail * bsize;
-}
-
-export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
+export const checkDiskSpace: DoctorCheck = async ({ cluster }) => {
   let root = cluster.paths.root;
   while (!existsSync(root)) root = dirname(root);
   // Each member directory may be on a separate disk.
-  const volumes = [root, ...listMemberDirectories(cluster.paths.members)].map(path => ({
-    path,
-    free: freeBytesAt(path),
-  }));
+  const paths = [root, ...listMemberDirectories(cluster.paths.members)];
+  const volumes = await Promise.all(paths.map(async path => ({ path, free: await freeBytesAt(path) })));
   const { path, free } = volumes.reduce((least, volume) => (volume.free < least.free ? volume : least));
   if (free >= DISK_MIN_BYTES) return passedResult('disk', `${formatBytes(free)} free at ${path}`);
   return failedResult(

@@ -83,12 +83,8 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
  * cluster uses. Errors in reading the cluster directory are ignored here, because `checkDataDirectory` reports them.
  */
 async function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Promise<Settings> {
-  try {
-    const content = await inspectClusterDirectory(cluster.paths);
-    return content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
-  } catch {
-    return loadedSettings.settings;
-  }
+  const content = await inspectClusterDirectory(cluster.paths).catch(() => null);
+  return content?.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
 }
 
 export const checkDataDirectory: DoctorCheck = async ({ cluster }) => {
@@ -165,12 +161,8 @@ async function checkListener(
  */
 async function preferredPort({ loadedSettings, cluster }: DoctorContext, key: 'port' | 'httpPort'): Promise<number> {
   if (loadedSettings.sources.has(key)) return loadedSettings.settings[key];
-  try {
-    const content = await inspectClusterDirectory(cluster.paths);
-    return content.kind === 'ours' ? content.marker[key] : loadedSettings.settings[key];
-  } catch {
-    return loadedSettings.settings[key];
-  }
+  const content = await inspectClusterDirectory(cluster.paths).catch(() => null);
+  return content?.kind === 'ours' ? content.marker[key] : loadedSettings.settings[key];
 }
 
 export const checkPsql: DoctorCheck = () => {

@@ -1,6 +1,7 @@
 // Follows a log file that its agent rotates by copying it to `.1` and truncating it.
 
 import { buffer } from 'node:stream/consumers';
+import { nullIfMissing } from '@understudy/os';
 import { open } from '@understudy/os/fs';
 import { readLogSize } from '@understudy/postgres/instance';
 
@@ -40,10 +41,6 @@ const toLines = (bytes: Buffer): string[] =>
 
 /** A member that has not started yet has no log. */
 async function readFrom(path: string, start: number): Promise<Buffer> {
-  return await open(path)
-    .then(file => buffer(file.createReadStream({ start, end: start + MAX_READ_BYTES })))
-    .catch((error: NodeJS.ErrnoException) => {
-      if (error.code === 'ENOENT') return Buffer.alloc(0);
-      throw error;
-    });
+  const file = await open(path).catch(nullIfMissing);
+  return file ? await buffer(file.createReadStream({ start, end: start + MAX_READ_BYTES })) : Buffer.alloc(0);
 }

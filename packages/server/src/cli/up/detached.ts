@@ -4,6 +4,7 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import { nullIfThrows } from '@understudy/os';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { readImportStatus } from '../../cluster-dir/import-status.ts';
@@ -162,14 +163,6 @@ function removeLogIfNoClusterCreated(paths: ClusterPaths): void {
 }
 
 function readLogTail(file: string): string {
-  try {
-    return readFileSync(file, 'utf8')
-      .trimEnd()
-      .split('\n')
-      .slice(-LOG_TAIL_LINES)
-      .map(line => `  ${line}`)
-      .join('\n');
-  } catch {
-    return '';
-  }
+  const lines = nullIfThrows(() => readFileSync(file, 'utf8').trimEnd().split('\n').slice(-LOG_TAIL_LINES)) ?? [];
+  return lines.map(line => `  ${line}`).join('\n');
 }
