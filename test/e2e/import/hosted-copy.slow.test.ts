@@ -77,7 +77,8 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
   }
 
   /** Gives `postgres` its password through the cluster's superuser, and reads as one tenant. */
-  async function expectRowSecurity({ url }: TestCluster): Promise<void> {
+  async function expectRowSecurity(cluster: TestCluster): Promise<void> {
+    const url = (await cluster.command('url')).stdout.trim();
     expect(await query(url, "ALTER ROLE postgres PASSWORD 'pw'; SELECT current_user")).toEqual(['understudy']);
     expect(await query(withLogin(url, 'postgres'), 'SET app.tenant = 1; SELECT tenant FROM notes')).toEqual([1]);
   }
@@ -122,7 +123,9 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
       'table public.inherited (database template1): missing',
     ]);
     await query(admin, 'REVOKE TEMPORARY ON DATABASE shop FROM PUBLIC');
-    expectSuccess(await cluster.command('cluster', 'finish-import'));
+    const cutover = await cluster.command('cluster', 'finish-import');
+    expectSuccess(cutover);
+    expect(cutover.stderr).toContain('database shop: gained TEMPORARY for PUBLIC');
     const outcome = await up;
     expectSuccess(outcome);
     expect(differences()).toEqual([...early, 'database shop: gained TEMPORARY for PUBLIC']);

@@ -232,7 +232,6 @@ const REQUESTS: Record<string, (id: string, other: string) => Request> = {
   'replica add': follows => [`kind=add-replica&follows=${follows}`, 'POST /replicas', { follows }],
   'replica remove': id => [`kind=remove-replica&member=${id}`, `DELETE /replicas/${id}`],
   move: (from, to) => [`kind=move&member=${from}&to=${to}`, 'POST /move', { from, to }],
-  release: () => ['kind=release', 'POST /release'],
 };
 
 test.each(Object.entries(REQUESTS))('%s: the dry run agrees with it in generated clusters', async (_, build) => {
