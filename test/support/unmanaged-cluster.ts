@@ -70,17 +70,6 @@ export class UnmanagedCluster {
     return server;
   }
 
-  /** Clones and starts a replica, with its own replication slot on the primary. */
-  async replica(name: string, primary: UnmanagedServer, layout: 'debian' | 'plain'): Promise<UnmanagedServer> {
-    const server = await this.#allocate(name, layout);
-    await this.asSuperuser(primary, client => client.query('select pg_create_physical_replication_slot($1)', [name]));
-    const source = `host=127.0.0.1 port=${primary.port} user=copier password='${PASSWORD}' application_name=${name}`;
-    this.#run('pg_basebackup', '-D', server.data, '-d', source, '-R', '--slot', name, '--checkpoint=fast', '--no-sync');
-    this.#configure(server, 'shared_buffers = 32MB\nmax_connections = 60\n');
-    this.start(server);
-    return server;
-  }
-
   start({ data, config, port }: UnmanagedServer, extraOptions = ''): void {
     const options = `-c config_file=${join(config, 'postgresql.conf')} -p ${port} ${extraOptions}`;
     this.#run('pg_ctl', 'start', '-w', '-D', data, '-o', options, '-l', `${data}.log`);

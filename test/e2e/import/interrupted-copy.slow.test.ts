@@ -4,6 +4,7 @@ import { createServer } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
+import { inspectLocalCluster } from '../../../packages/server/src/cli/client/target.ts';
 import type { ImportStatus } from '../../../packages/server/src/cluster-dir/import-status.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
@@ -168,7 +169,16 @@ describe.runIf(has('postgresql-15'))('a physical copy that follows', () => {
     await expectCompleteCutover();
   });
 
-  it('drops its slot when it is stopped', async () => {
+  it('G15: stays with its slot after SIGTERM, as at a reboot, until `down` gives it up', async () => {
+    process.kill(supervisorPid(), 'SIGTERM');
+    await until('the supervisor has ended', () => inspectLocalCluster(cluster.data).supervisorPid === null);
+    expect((await cluster.command('status')).stdout).toContain(`${(await slotNames())[0]} keeps`);
+    expect(existsSync(staging('PG_VERSION'))).toBe(true);
+    expectSuccess(await cluster.command('down'));
+    expect([await slotNames(), existsSync(staging())]).toEqual([[], false]);
+  });
+
+  it('drops its slot after Ctrl-C', async () => {
     process.kill(supervisorPid(), 'SIGINT');
     await until('the slot is gone', async () => (await slotNames()).length === 0);
     expect(existsSync(staging())).toBe(false);

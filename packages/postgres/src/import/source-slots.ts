@@ -26,13 +26,13 @@ export function importSlotName(dataDirectory: string, database?: string): string
   return `understudy_copy_${digest(`${hostname()},${dataDirectory}`)}${database === undefined ? '' : `_${digest(database)}`}`;
 }
 
-/** Lists the source's slots whose names begin with `prefix`. Throws connection errors. */
-export async function listImportSlots(source: Endpoint, prefix: string): Promise<readonly ImportSlot[]> {
+/** Lists the source's slots whose names match a regular expression. Throws connection errors. */
+export async function listImportSlots(source: Endpoint, pattern: string): Promise<readonly ImportSlot[]> {
   const options = { applicationName: 'understudy_copy', timeoutMs: QUERY_TIMEOUT_MS };
   const [rows = []] = await withConnection({ ...source, protocol: 'sql' }, options, connection =>
     connection.query(`SELECT slot_name, database,
         greatest(0, CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn) AS bytes
-      FROM pg_replication_slots WHERE starts_with(slot_name, ${pg.escapeLiteral(prefix)}) ORDER BY 1`),
+      FROM pg_replication_slots WHERE slot_name ~ ${pg.escapeLiteral(pattern)} ORDER BY 1`),
   );
   return rows.map(({ slot_name: name, database = null, bytes }) => ({
     name: name ?? '',
@@ -42,8 +42,8 @@ export async function listImportSlots(source: Endpoint, prefix: string): Promise
 }
 
 /** Drops those slots with their publications. The copy's server must be stopped. Throws connection errors. */
-export async function dropImportSlots(source: Endpoint, prefix: string): Promise<void> {
-  for (const { name, database } of await listImportSlots(source, prefix)) {
+export async function dropImportSlots(source: Endpoint, pattern: string): Promise<void> {
+  for (const { name, database } of await listImportSlots(source, pattern)) {
     const slot = `pg_replication_slots WHERE slot_name = ${pg.escapeLiteral(name)}`;
     await runStatements(database === null ? source : { ...source, database }, [
       // After a lost link, a WAL sender may still hold the slot.

@@ -137,6 +137,7 @@ async function ask(question: string): Promise<string | null> {
 
 function trapInterrupts(): AbortSignal {
   const interrupt = new AbortController();
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => interrupt.abort());
+  for (const signal of ['SIGINT', 'SIGTERM'] as const)
+    process.on(signal, () => interrupt.abort(Object.assign(new DOMException('interrupted', 'AbortError'), { signal })));
   return interrupt.signal;
 }

@@ -12,7 +12,8 @@ import { writeFileDurably } from '../store/durable-file.ts';
 
 interface SlotRecord {
   readonly source: Endpoint;
-  readonly prefix: string;
+  /** A regular expression for the slots' names. */
+  readonly pattern: string;
 }
 
 async function readRecord({ importSource }: ClusterPaths): Promise<SlotRecord | null> {
@@ -25,7 +26,7 @@ export async function recordImportSlots(
   record: SlotRecord,
   warn: (message: string) => void,
 ): Promise<void> {
-  const placeOf = ({ source, prefix }: SlotRecord): string => `${formatSourceAddress(source)} ${prefix}`;
+  const placeOf = ({ source, pattern }: SlotRecord): string => `${formatSourceAddress(source)} ${pattern}`;
   if (placeOf((await readRecord(paths)) ?? record) !== placeOf(record)) await releaseImportSlots(paths, warn);
   await writeFileDurably(paths.importSource, JSON.stringify(record), 0o600);
 }
@@ -34,11 +35,11 @@ export async function recordImportSlots(
 export async function releaseImportSlots(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
   const record = await readRecord(paths);
   if (record === null) return;
-  await dropImportSlots(record.source, record.prefix).then(
+  await dropImportSlots(record.source, record.pattern).then(
     () => rm(paths.importSource, { force: true }),
     (error: Error) =>
       warn(
-        `Warning: the copy's slot could not be dropped (${error.message}), and keeps WAL on ${formatSourceAddress(record.source)} until you run there: SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ~ '^${record.prefix}'`,
+        `Warning: the copy's slot could not be dropped (${error.message}), and keeps WAL on ${formatSourceAddress(record.source)} until you run there: SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ~ '${record.pattern}'`,
       ),
   );
 }

@@ -22,6 +22,7 @@ import {
   type SourceSubscription,
   SubscriptionHandover,
 } from '@understudy/postgres/external';
+import { readControlFile } from '@understudy/postgres/formats';
 import {
   isImportCutoverDryRun,
   readImportCutoverRequest,
@@ -190,11 +191,17 @@ export async function importExternalServer(
   };
   const onProgress = ({ bytesDone, bytesTotal, elapsedMs = 0 }: CloneProgress): void =>
     reporter.update({ copied: { bytesDone, elapsedMs, bytesTotal: bytesTotal && Math.max(bytesTotal, bytesDone) } });
+  let pattern = `^${importSlotName(spec.paths.dataDirectory)}`;
   let isCompared = false;
   const onDifferences = async (differences: readonly CopyDifference[]): Promise<void> => {
     if (differences.length > 0)
       for (const note of await recordDifferences(differences, paths.importDifferences)) onNote(note);
     else if (!isCompared) onNote(`The roles, rights and objects are the same as on ${displayAddress}`);
+    if (followsSource && !isCompared) {
+      // The table sync comes next. ReplicationSlotNameForTablesync in tablesync.c names its slots.
+      pattern += `|^pg_[0-9]+_sync_[0-9]+_${(await readControlFile(spec.paths.dataDirectory)).systemId}$`;
+      await recordImportSlots(paths, { source: endpoint, pattern }, onNote);
+    }
     isCompared = true;
   };
   const copy = (): Promise<ImportResult> => {
@@ -226,14 +233,13 @@ export async function importExternalServer(
       `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
     );
   await rm(paths.importDifferences, { force: true });
-  const prefix = importSlotName(spec.paths.dataDirectory);
-  if (followsSource) await recordImportSlots(paths, { source: endpoint, prefix }, onNote);
+  if (followsSource) await recordImportSlots(paths, { source: endpoint, pattern }, onNote);
   reporter.update({}, 'begin');
   const ended = new AbortController();
   // The waiting command must also see activity during a long fsync.
   const reportPeriodically = async (): Promise<void> => {
     for (; !ended.signal.aborted; await sleep(SLOT_INTERVAL_MS, ended.signal)) {
-      const slots = followsSource ? await listImportSlots(endpoint, prefix).catch(() => null) : null;
+      const slots = followsSource ? await listImportSlots(endpoint, pattern).catch(() => null) : null;
       if (!ended.signal.aborted) reporter.update(slots ? { slots, slotsAtMs: Date.now() } : {});
     }
   };

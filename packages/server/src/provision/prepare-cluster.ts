@@ -283,8 +283,12 @@ async function createOrResumeCluster(
   const recoveryOutcome =
     origin &&
     (await restoreFromOrigin(spec, origin, context).catch(async (error: unknown) => {
-      // Nothing restarts a cluster that the user has stopped, so its slot would fill the source's disk.
-      if (signal?.aborted) await abandonImport(paths, warn);
+      // Ctrl-C gives the copy up. SIGTERM also comes with a reboot, after which the copy can continue.
+      if (signal?.reason?.signal === 'SIGINT') await abandonImport(paths, warn);
+      else if (await findResumableCopy(paths))
+        warn(
+          'The copy and its slot on the old server stay. The same command continues, and `understudy destroy` gives up',
+        );
       throw error;
     }));
   const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);

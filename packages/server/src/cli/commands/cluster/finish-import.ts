@@ -41,7 +41,8 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
   if (findUnfinishedImport(cluster)?.phase !== 'following' || !existsSync(paths.importCutoverFile))
     throw explainMissingCopy(cluster);
   const { server } = readImportCutoverFile(paths);
-  if (!options.json && !options.dryRun) context.terminal.err(`Taking over from ${server}…\n`);
+  if (!options.json && !options.dryRun)
+    context.terminal.err(`Taking over from ${server}… Ctrl-C does not stop that.\n`);
   const requestedAtMs = Date.now();
   requestImportCutover(paths, options.acceptDataLoss ? 'force-switch' : 'switch', options.dryRun);
   const started = await waitForAnswer(cluster).finally(() => {
