@@ -18,6 +18,9 @@ const SERIAL = [
 /** Tests of the tools in test/ and scripts/, which need no server. */
 const TOOLS = 'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,suites/compare,support/*}.test.ts';
 
+// Routers check the states and counts of their pools after each change.
+process.env['TEST_VERIFY_POOLS'] = '1';
+
 const isQuick = process.env['TEST_TIER'] === 'quick';
 
 interface ProjectOptions {

@@ -9,6 +9,7 @@ import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 import { COUNTERS, SCHEMA, SoakClient, type SoakProblem } from './client.ts';
 import { runSlowReader } from './slow-reader.ts';
+import { checkTrouble } from './trouble.ts';
 
 const { values } = parseArgs({
   options: {
@@ -59,6 +60,7 @@ const median = (numbers: readonly number[]): number => [...numbers].sort((a, b) 
 
 async function main(): Promise<boolean> {
   process.env['UNDERSTUDY_PROXY_POOL_SIZE'] = String(poolSize);
+  process.env['TEST_VERIFY_POOLS'] = '1';
   const cluster = await TestCluster.start();
   try {
     const problems: SoakProblem[] = [];
@@ -83,6 +85,7 @@ async function main(): Promise<boolean> {
     const third = Math.floor(samples.length / 3);
     const [early, late] = [median(samples.slice(third, 2 * third)), median(samples.slice(-third))];
     const slow = await runSlowReader(cluster.url, () => readPrivateMemory(proxy));
+    problems.push(...(await checkTrouble(cluster)).map(what => ({ client: -1, what })));
     print(`operations: ${operations}, findings: ${problems.length}`);
     for (const problem of problems.slice(0, MAX_SHOWN_PROBLEMS)) print(`  client ${problem.client}: ${problem.what}`);
     print(`memory of the proxy, second third of the run to last third: ${megabytes(early)} to ${megabytes(late)}`);

@@ -328,7 +328,12 @@ export class TwinServers {
   }
 
   #command(...args: string[]): Promise<ProcessResult> {
-    const env = { UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1', TEST_VERIFY_PLANS: '1' };
+    const env = {
+      UNDERSTUDY_MEMBER_PORT: String(this.#ports.members),
+      NO_COLOR: '1',
+      TEST_VERIFY_PLANS: '1',
+      TEST_VERIFY_POOLS: '1',
+    };
     return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', join(this.#directory, 'data')], {
       cwd: this.#directory,
       env,

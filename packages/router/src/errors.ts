@@ -166,9 +166,9 @@ export const tooManyPinsError = (severity: 'ERROR' | 'FATAL', role: string): Rou
     {
       severity,
       code: '53300',
-      message: `too many sessions of role "${role}" keep a server connection`,
+      message: `too many sessions keep a server connection for role "${role}" to get another`,
       detail:
-        'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for the clients of other roles.',
+        'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for clients that need no such state.',
       hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. SHOW understudy.clients lists them with their reasons.',
     },
     'router',

@@ -23,6 +23,7 @@ let proxyPid: number;
 
 beforeAll(async () => {
   vi.stubEnv('NODE_OPTIONS', `--require "${fileURLToPath(new URL('count-calls.cjs', import.meta.url))}"`);
+  vi.stubEnv('TEST_VERIFY_POOLS', '0');
   vi.stubEnv('TEST_CALL_COUNTS', countsFile);
   cluster = await TestCluster.start({ replicas: 1, proxy: { workers: 1 } });
   proxyPid = await until("the proxy's process", async () => (await cluster.status()).router?.pid ?? null);

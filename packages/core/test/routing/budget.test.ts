@@ -9,7 +9,7 @@ import {
   STARVING_AFTER_MS,
 } from '../../src/routing/index.ts';
 
-const createLimit = (max: number) => ({ max, used: 0, fallbackReads: 0, hasReserve: true });
+const createLimit = (max: number) => ({ max, used: 0, fallbackReads: 0, allowsReservedSlots: true });
 type Pool = { readonly limits: readonly ReturnType<typeof createLimit>[] };
 type Connection = { readonly pool: Pool; isRead: boolean };
 /** Each waiter is true if it needs a new connection. */

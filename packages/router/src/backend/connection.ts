@@ -137,9 +137,9 @@ export interface BackendConnectionPool {
   readonly isExhausted: boolean;
   /** True if clients wait under a limit that the pool's connections count against even when they are set aside. */
   readonly isRoomWanted: boolean;
-  /** Counts the connection as pinned until its release. Returns false if clients of other roles need the room. */
+  /** Counts the connection as pinned until its release. Returns false if only the reserve would be left for it. */
   admitPin(connection: BackendConnection): boolean;
-  /** True if an admitted pin has not been set aside yet, for example because its session still waits for the lock. */
+  /** True if a pin on this server has not been set aside yet, as when its session still waits for the lock. */
   readonly hasUnsettledPins: boolean;
   readonly queueTimeoutMs: number;
   /**
@@ -148,8 +148,11 @@ export interface BackendConnectionPool {
    */
   keep(connection: BackendConnection, session: ReclaimableSession | null): void;
   release(connection: BackendConnection): void;
-  /** `isUnexpected` is true if the server or the network closed it for a reason that is not specific to its session. */
-  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void;
+  /**
+   * `isUnexpected` is true if the server or the network closed it for a reason that is not specific to its session.
+   * `wasRunning` is true if responses were outstanding.
+   */
+  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean, wasRunning: boolean): void;
   /**
    * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From
    * then on, the pool tries harder to give each session the same connection as last time.
@@ -162,6 +165,10 @@ export interface BackendConnectionPool {
 /** An aborted backend is cancelled at growing intervals, for about a minute. */
 const MAX_CANCELS = 50;
 const CANCEL_BACKOFF_MS = 50;
+/** A discarded connection's statement is cancelled after this many reads of output. */
+const MAX_DISCARDED_CHUNKS = 8;
+/** The wait for the exit of a backend that runs no statement. */
+const EXIT_TIMEOUT_MS = 5_000;
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
 const toTable = (...names: (keyof typeof BackendMessageType)[]): readonly boolean[] =>
@@ -548,10 +555,21 @@ class Connection implements FrameHandler {
     return release;
   }
 
-  /** Destroys the connection without notifying the owner. */
+  /**
+   * Closes the connection as a client does that goes away, without notifying the owner. The backend finishes what it
+   * has received. Only the sending side is shut down, so that the socket's close shows when the backend has exited.
+   */
   discard(reason: Error): void {
     this.#owner = NO_OWNER;
-    this.destroy(reason);
+    if (this.isLost) return;
+    let chunks = 0;
+    // A backend whose client has gone would fail at its next writes.
+    const onOutput = (): void => void (++chunks === MAX_DISCARDED_CHUNKS && this.#cancelUntilClosed());
+    this.#input = { kind: 'abandoned', onOutput };
+    if (this.#pendingResponses.size === 0) this.socket.setTimeout(EXIT_TIMEOUT_MS, () => this.socket.destroy());
+    this.closeReason.recordDestroy();
+    this.#markLost(reason);
+    this.socket.end().resume().unref();
   }
 
   /** Destroys the connection immediately and notifies the owner. */
@@ -592,7 +610,7 @@ class Connection implements FrameHandler {
     if (this.socket.writable) this.socket.end(frontend.TERMINATE);
     this.socket.resume();
     // Do not keep the socket open if the server never closes its side.
-    this.socket.setTimeout(5_000, () => this.socket.destroy());
+    this.socket.setTimeout(EXIT_TIMEOUT_MS, () => this.socket.destroy());
   }
 
   /**
@@ -606,14 +624,17 @@ class Connection implements FrameHandler {
     this.end();
     if (!isRunning) return;
     this.socket.unref().setTimeout(0);
-    const cancelUntilClosed = async (): Promise<void> => {
-      for (let i = 0; i < MAX_CANCELS && !this.socket.destroyed; i++) {
-        await this.cancel(this.#options.timeoutMs);
-        await sleep(CANCEL_BACKOFF_MS * (i + 1), undefined, { ref: false });
-      }
-      this.socket.destroy();
-    };
-    void cancelUntilClosed();
+    void this.#cancelUntilClosed();
+  }
+
+  /** A pool goes on counting a backend that ignores the requests, so its socket stays open. */
+  async #cancelUntilClosed(): Promise<void> {
+    for (let i = 0; i < MAX_CANCELS && !this.socket.destroyed; i++) {
+      await this.cancel(this.#options.timeoutMs);
+      await sleep(CANCEL_BACKOFF_MS * (i + 1), undefined, { ref: false });
+    }
+    if (this.pool === null) this.socket.destroy();
+    else this.#input = { kind: 'abandoned', onOutput: () => this.socket.destroy() };
   }
 
   /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
@@ -780,9 +801,10 @@ class Connection implements FrameHandler {
     this.closeReason.recordClose(reason);
     const isOneOfSeveral = this.closeReason.closedWithoutMessage && recordSilentClose(this.address);
     if (isOneOfSeveral || this.closeReason.reportedPostmasterDeath) reportServerCrash(this.address);
+    const wasRunning = this.#pendingResponses.size > 0;
     this.#pendingResponses.failAll();
     this.#owner.onLost?.(this, reason);
-    this.pool?.onConnectionClosed(this, isUnexpected);
+    this.pool?.onConnectionClosed(this, isUnexpected, wasRunning);
   }
 }
 

@@ -220,7 +220,7 @@ export class SessionBackends {
     if (runningAudit === null) return this.#dispose(primary, replica, state);
     const connections = [primary, replica].filter(connection => connection !== null);
     for (const connection of connections) connection.checkIn();
-    const close = (): void => connections.forEach(each => void each.destroy(new Error('the client is gone')));
+    const close = (): void => connections.forEach(each => void each.discard(new Error('the client is gone')));
     const timer = setTimeout(close, CLEANUP_TIMEOUT_MS).unref();
     void runningAudit.then(() => this.#dispose(primary, replica, state), close).finally(() => clearTimeout(timer));
   }
@@ -244,7 +244,7 @@ export class SessionBackends {
 async function resetAndRelease(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
   connection.checkIn();
   const timer = setTimeout(
-    () => connection.destroy(new Error('the connection could not be cleaned in time')),
+    () => connection.discard(new Error('the connection could not be cleaned in time')),
     CLEANUP_TIMEOUT_MS,
   );
   try {
@@ -256,7 +256,7 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
     connection.record({ kind: 'all-discarded' });
     pools.release(connection);
   } catch (error) {
-    connection.destroy(error as Error);
+    connection.discard(error as Error);
   } finally {
     clearTimeout(timer);
   }

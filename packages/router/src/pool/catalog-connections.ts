@@ -3,7 +3,8 @@
 import { mayPollCatalog } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ConnectionRegistry } from '../backend/connection-registry.ts';
-import { type Claimant, type CountedLimit, type Demand, type ServerBudget } from './server-budget.ts';
+import { type CountedLimit, NO_COUNTS, recount } from './limit.ts';
+import { type Claimant, type Demand, type ServerBudget } from './server-budget.ts';
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
 /** The catalog connections of all databases on one server. All but one wait for their turn like clients. */
@@ -28,7 +29,8 @@ export class CatalogConnections implements Claimant {
   /** See {@link mayPollCatalog}. */
   mayPoll(isConnected: boolean, statementsPerSecond: number): boolean {
     const { used, max } = this.#budget.limit;
-    const otherCatalogs = this.limits[0]!.used + Number(this.#usesOwnSlot) - Number(isConnected) + this.waitingCount;
+    const otherCatalogs =
+      this.#budget.catalogLimit.used + Number(this.#usesOwnSlot) - Number(isConnected) + this.waitingCount;
     return mayPollCatalog({ isConnected, statementsPerSecond, otherCatalogs, used, max });
   }
 
@@ -54,7 +56,7 @@ export class CatalogConnections implements Claimant {
   getDemands(nowMs: number): readonly Demand[] {
     if (this.#queue.size === 0) return [];
     const open = (hasRoom: Promise<unknown>): void => {
-      for (const limit of this.limits) limit.countConnection(1);
+      recount(this.limits, NO_COUNTS, ONE_CONNECTION);
       this.#admitFirst(hasRoom);
     };
     return [{ ...NEW_CONNECTION, pool: this, unservedMs: this.#queue.getUnservedMs(nowMs), open }];
@@ -76,7 +78,7 @@ export class CatalogConnections implements Claimant {
   }
 
   #freeSlot(): void {
-    if (this.limits[0]!.used > 0) for (const limit of this.limits) limit.countConnection(-1);
+    if (this.#budget.catalogLimit.used > 0) recount(this.limits, ONE_CONNECTION, NO_COUNTS);
     else if (this.#queue.size > 0) this.#admitFirst(Promise.resolve());
     else this.#usesOwnSlot = false;
     this.#budget.allocate();
@@ -86,6 +88,7 @@ export class CatalogConnections implements Claimant {
 /** The server works, but clients hold all connections to it. */
 export class NoRoomForCatalog extends Error {}
 
+const ONE_CONNECTION = { ...NO_COUNTS, used: 1 };
 const NEW_CONNECTION = {
   isFallbackRead: false,
   mayOpen: true,

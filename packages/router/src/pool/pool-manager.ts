@@ -5,7 +5,6 @@ import {
   getRouteKey,
   getServerKey,
   isSameRoute,
-  leavesRoomForOthers,
   listTopTenants,
   type PoolUsage,
   type RoutableServer,
@@ -77,7 +76,6 @@ export class PoolManager {
   readonly #usersToPrewarm = new Map<string, PoolUser>();
   readonly #connections: ConnectionRegistry;
   readonly #revokedLogins: RevokedLogins;
-  readonly #clients: ReadonlySet<PoolClient>;
   /** When a wait last failed in each pool. */
   readonly #failedWaits = new Map<BackendPool, number>();
   #isDraining = false;
@@ -93,7 +91,6 @@ export class PoolManager {
   ) {
     this.#connections = connections;
     this.#timer = timer;
-    this.#clients = clients;
     this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients, timer);
     this.#queryServer = queryServer;
     this.#options = options;
@@ -109,7 +106,7 @@ export class PoolManager {
   onOptionsChanged(): void {
     clearInterval(this.#idleSweepTimer);
     this.#idleSweepTimer = this.#startIdleSweep();
-    for (const { limits } of this.#pools.values()) limits[0].updateMax();
+    for (const { ownLimit } of this.#pools.values()) ownLimit.updateMax();
     for (const { budget } of this.#servers.values()) budget.onLimitsChanged();
   }
 
@@ -146,26 +143,9 @@ export class PoolManager {
         onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
         onWaitFailed: () => this.#failedWaits.set(pool, performance.now()),
         isDraining: () => this.#isDraining && key.role === 'primary',
-        leavesRoomForOthers: count => this.#leavesRoomForOthers(pool, count),
       },
     );
     return pool;
-  }
-
-  /** Applies {@link leavesRoomForOthers} to the two limits that roles share. */
-  #leavesRoomForOthers({ key, limits }: BackendPool, count: 'pinnedCount' | 'inUseCount'): boolean {
-    const [, role, database, server] = limits;
-    return [database, server].every(limit => {
-      const max = limit === server ? this.#getServer(key.server).budget.attainableMax : limit.max;
-      // This spares most pins the counting.
-      if (limit.used + 1 <= max / 2) return true;
-      const held = { heldByRole: 0, heldByOthers: 0 };
-      for (const pool of this.#pools.values())
-        if (pool.limits.includes(limit)) held[pool.limits[1] === role ? 'heldByRole' : 'heldByOthers'] += pool[count];
-      const isOther = ({ user }: PoolClient): boolean =>
-        user.identity.user !== key.user.identity.user && (limit === server || user.database === key.user.database);
-      return leavesRoomForOthers({ max, ...held, countOtherClients: () => [...this.#clients].filter(isOther).length });
-    });
   }
 
   /** See `RouterTraffic.exhaustedServers`. */

@@ -4,14 +4,22 @@
 
 import { once } from 'node:events';
 import { performance } from 'node:perf_hooks';
-import { decideOnWait, hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
+import {
+  decideOnWait,
+  hasRoomForPin,
+  hasRoomForRead,
+  mayUseReserve,
+  type SessionIdentity,
+} from '@understudy/core/routing';
 import { classifyFatalError } from '../backend/close-reason.ts';
 import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
 import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { poolQueueFullError, poolQueueTimeoutError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
+import { type CheckoutUse, ConnectionStates } from './connection-states.ts';
 import { hasNoSequenceOwner, IdleConnections } from './idle-connections.ts';
+import { type CountedLimit, isOverLimit, recordExit } from './limit.ts';
 import { DefaultChangedError } from './login-defaults.ts';
 import {
   CheckoutSuperseded,
@@ -19,15 +27,7 @@ import {
   type PoolKey,
   type WaitForReplicaReplay,
 } from './open-connection.ts';
-import {
-  type Claimant,
-  type CountedLimit,
-  createLimit,
-  type Demand,
-  getTenantValue,
-  isOverLimit,
-  type ServerBudget,
-} from './server-budget.ts';
+import { type Claimant, type Demand, getTenantValue, type ServerBudget } from './server-budget.ts';
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
 /** The kind of connection that a checkout asks for. */
@@ -56,8 +56,6 @@ export interface PoolObserver {
   onWaitFailed(): void;
   /** Returns true while the pool's server is a primary that is being drained. */
   isDraining(): boolean;
-  /** Returns true if the pool's role may have one more of the connections that `count` counts in each pool. */
-  leavesRoomForOthers(count: 'pinnedCount' | 'inUseCount'): boolean;
 }
 
 /** A pending checkout of a connection. */
@@ -114,21 +112,23 @@ const ROUTINE_FIELD = 0x52;
  */
 export class BackendPool implements BackendConnectionPool, Claimant {
   readonly key: PoolKey;
-  readonly limits: readonly [pool: CountedLimit, role: CountedLimit, database: CountedLimit, server: CountedLimit];
+  /** The limit of `poolSize`. */
+  readonly ownLimit: CountedLimit;
+  /** From the narrowest to the widest. */
+  readonly limits: readonly CountedLimit[];
+  readonly #shared: ReturnType<ServerBudget['getSharedLimits']>;
+  readonly #limitsWithReserve: readonly CountedLimit[];
   readonly #options: RouterOptions;
   readonly #budget: ServerBudget;
   readonly #observer: PoolObserver;
   readonly #waitForReplay: WaitForReplicaReplay;
   readonly #idle: IdleConnections<BackendConnection, CheckoutCriteria>;
-  /** Fallback reads have the second queue, so that writes do not wait behind them. */
-  readonly #queues = [new WaitQueue<PoolWaiter>(), new WaitQueue<PoolWaiter>()] as const;
-  readonly #fallbackReads = new Set<BackendConnection>();
-  readonly #connections = new Set<BackendConnection>();
-  readonly #setAside = new Set<BackendConnection>();
-  readonly #pinned = new Set<BackendConnection>();
-  /** The connections that were in use when the pool grew. They do not count against `poolSize`. */
-  readonly #stalled = new Set<BackendConnection>();
-  readonly #pendingOpens = new Set<AbortController>();
+  readonly #mainQueue = new WaitQueue<PoolWaiter>();
+  /** Fallback reads have their own queue, so that writes do not wait behind them. */
+  readonly #fallbackQueue = new WaitQueue<PoolWaiter>();
+  readonly #queues = [this.#mainQueue, this.#fallbackQueue];
+  /** A connection that is being opened is known by the controller that aborts its login. */
+  readonly #states: ConnectionStates<BackendConnection | AbortController>;
   /**
    * The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is
    * released.
@@ -159,42 +159,34 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#budget = budget;
     this.#waitForReplay = waitForReplay;
     this.#observer = observer;
-    this.limits = [
-      createLimit('poolSize', () => options.poolSize + this.#setAside.size + this.#stalled.size, true),
-      budget.getTenantLimit('roleConnections', key.user.identity.user),
-      budget.getTenantLimit('databaseConnections', key.user.database),
-      budget.limit,
-    ];
+    this.#shared = budget.getSharedLimits(key.user.identity.user, key.user.database);
+    const { tenant, role, database, server } = this.#shared;
+    this.#states = new ConnectionStates(() => options.poolSize, [tenant, role, database, server]);
+    this.ownLimit = this.#states.ownLimit;
+    this.limits = [this.ownLimit, tenant, role, database, server];
+    this.#limitsWithReserve = [server, database];
   }
 
-  /** Number of connections that are open or being opened. */
+  /** Number of connections that are open or being opened, and of abandoned backends. */
   get size(): number {
-    return this.limits[0].used;
+    return this.ownLimit.used;
   }
 
   get openCount(): number {
-    return this.size - this.#pendingOpens.size;
+    return this.size - this.#states.counts.opening - this.#states.counts.abandoned;
   }
 
   get idleCount(): number {
-    return this.#idle.all.length;
+    return this.#states.counts.idle;
   }
 
   /** Number of checked-out connections, without those that are set aside. */
   get busyCount(): number {
-    return this.size - this.#idle.all.length - this.#pendingOpens.size - this.#setAside.size;
-  }
-
-  get inUseCount(): number {
-    return this.size - this.#idle.all.length;
-  }
-
-  get pinnedCount(): number {
-    return this.#pinned.size;
+    return this.#states.counts.active + this.#states.counts.stalled;
   }
 
   get waitingCount(): number {
-    return this.#queues[0].size + this.#queues[1].size;
+    return this.#mainQueue.size + this.#fallbackQueue.size;
   }
 
   /**
@@ -209,7 +201,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    */
   get lanesMustReleaseConnection(): boolean {
     if (this.#budget.isWantedByOthers(this)) return true;
-    const firstWaiter = this.#queues[0].first ?? this.#queues[1].first;
+    const firstWaiter = this.#mainQueue.first ?? this.#fallbackQueue.first;
     if (firstWaiter === undefined) return false;
     if (this.#laneCount * 2 > this.size) return true;
     return (
@@ -228,7 +220,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   get isRoomWanted(): boolean {
     if (this.#openBackoff !== null && this.waitingCount > 0) return true;
-    return this.limits.some((limit, index) => index > 0 && this.#budget.isRoomWantedUnder(limit));
+    return this.limits.some(limit => limit !== this.ownLimit && this.#budget.isRoomWantedUnder(limit));
   }
 
   get isUnused(): boolean {
@@ -241,6 +233,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * queue.
    */
   get canSpareForLane(): boolean {
+    if (this.waitingCount === 0 && this.findReservedLimit() !== undefined) return false;
     // Without concurrent requests, a lane would serve one client and then hold its connection idle.
     const isCheap = this.#laneCount < CHEAP_LANES && !this.#budget.isCrowded;
     if (!isCheap && this.busyCount <= this.#laneCount * 2 + 1) return false;
@@ -251,19 +244,21 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Work that no client has asked for, such as an early BEGIN or a trial read, leaves half of the pool to others. */
   get canSpareForOptionalWork(): boolean {
     const hasRoom = this.#idle.all.length > 0 || this.limits.every(({ used, max }) => used < max);
+    if (this.findReservedLimit() !== undefined) return false;
     const isShared = this.key.user.connectionSharing !== 'dedicated';
     return isShared && hasRoom && !this.isExhausted && (this.busyCount + 1) * 2 <= this.#getMaxSize();
   }
 
   #getMaxSize(): number {
-    const [pool, role, database, server] = this.limits;
-    return Math.min(pool.max, role.max, database.max, server.max);
+    const { role, database, server } = this.#shared;
+    return Math.min(this.ownLimit.max, role.max, database.max, server.max);
   }
 
   /** Checks out an idle connection without waiting. Returns null if the caller must queue. */
   tryAcquire(criteria: CheckoutCriteria): BackendConnection | null {
-    const hasWaiters = this.#queues[criteria.isFallbackRead ? 1 : 0].size > 0;
+    const hasWaiters = (criteria.isFallbackRead ? this.#fallbackQueue : this.#mainQueue).size > 0;
     if (criteria.isFallbackRead && (hasWaiters || !this.limits.every(limit => hasRoomForRead(limit)))) return null;
+    if (this.findReservedLimit() !== undefined) return null;
     // If the session's own connection is still idle, the waiters do not want it.
     return this.#take(this.#findOwn(criteria) ?? (hasWaiters ? undefined : this.#findOther(criteria)), criteria);
   }
@@ -282,14 +277,18 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Half of the server's connections are left to other pools, unless this one is known to read sequence values. */
   #canGrow(): boolean {
-    if (this.#openBackoff !== null || this.#revocation !== null || this.#mustLeaveRoom) return false;
+    if (this.#openBackoff !== null || this.#revocation !== null) return false;
     return this.limits.every(({ used, max }) => used < max) && (this.#hasSequenceAffinity || !this.#budget.isCrowded);
   }
 
-  /** True if the pool has grown, and clients of other roles need the remaining connections. */
-  get #mustLeaveRoom(): boolean {
-    if (this.#stalled.size === 0 || this.inUseCount - this.#setAside.size < this.#options.poolSize) return false;
-    return !this.#observer.leavesRoomForOthers('inUseCount');
+  findReservedLimit(): CountedLimit | undefined {
+    for (const limit of this.#limitsWithReserve) {
+      const free = limit.max - limit.used + limit.idle;
+      if (limit.reserve === 0 || free > limit.reserve) continue;
+      const { inUse } = this.#shared.tenant;
+      if (!mayUseReserve(inUse, free) && inUse >= this.key.user.profile.reservedSlots) return limit;
+    }
+    return undefined;
   }
 
   recordCurrvalUse(): void {
@@ -308,10 +307,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (connection === undefined) return null;
     this.#idle.remove(connection);
     this.#budget.remove(connection);
-    if (criteria.isFallbackRead) {
-      this.#fallbackReads.add(connection);
-      this.#countFallbackRead(1);
-    }
+    this.#states.set(connection, 'active', criteria.isFallbackRead ? 'fallback-read' : 'ordinary');
     return connection;
   }
 
@@ -325,7 +321,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       this.#observer.onWaitFailed();
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
     }
-    const queue = this.#queues[criteria.isFallbackRead ? 1 : 0];
+    const queue = criteria.isFallbackRead ? this.#fallbackQueue : this.#mainQueue;
     const fail = (error: Error): void => {
       waiter.settle(error);
       queue.remove(waiter);
@@ -343,9 +339,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Returns the widest limit that keeps a checkout waiting. */
   #findFullLimit({ isFallbackRead = false }: CheckoutCriteria): CountedLimit | undefined {
-    const [, , database, server] = this.limits;
-    if (this.#mustLeaveRoom) return database.max - database.used < server.max - server.used ? database : server;
-    return this.limits.findLast(limit => this.#budget.isFull(limit) || (isFallbackRead && !hasRoomForRead(limit)));
+    return (
+      this.findReservedLimit() ??
+      this.limits.findLast(limit => limit.isFull || (isFallbackRead && !hasRoomForRead(limit)))
+    );
   }
 
   reviewWaits(nowMs: number): void {
@@ -357,7 +354,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
         waitedMs: nowMs - first.queuedAtMs,
         timeoutMs: this.queueTimeoutMs,
         sinceReleaseMs: nowMs - releasedAtMs,
-        fullLimit: limit === this.limits[0] ? 'pool' : 'shared',
+        fullLimit: limit === this.ownLimit ? 'pool' : 'shared',
         isDraining: this.#observer.isDraining(),
       });
       if (decision === 'wait') continue;
@@ -371,21 +368,18 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Stops counting the connections in use that have not come back since `sinceMs`. */
   #grow(sinceMs: number): void {
-    const idle = new Set(this.#idle.all);
-    for (const connection of this.#connections) {
-      if (idle.has(connection) || this.#setAside.has(connection) || this.#stalled.has(connection)) continue;
-      if (Math.max(connection.openedAtMs, connection.idleSinceMs) > sinceMs) continue;
-      this.#stalled.add(connection);
-      if (this.#fallbackReads.has(connection)) this.limits[0].countFallbackRead(-1);
+    for (const [connection, { state, use }] of this.#states.records) {
+      if (state !== 'active' || connection instanceof AbortController) continue;
+      if (Math.max(connection.openedAtMs, connection.idleSinceMs) <= sinceMs)
+        this.#states.set(connection, 'stalled', use);
     }
-    this.limits[0].updateMax();
   }
 
   #describeLimit(limit: CountedLimit | undefined): Parameters<typeof poolQueueTimeoutError>[1] {
     if (limit === undefined) return undefined;
-    const pinned = this.#budget.countSetAsideUnder(limit);
-    const { setting, used } = limit;
-    return limit === this.limits[0] ? { setting, used: used - pinned, pinned: 0 } : { setting, used, pinned };
+    const { setting, used, idle } = limit;
+    if (limit === this.ownLimit) return { setting, used: this.busyCount + this.#states.counts.opening, pinned: 0 };
+    return { setting, used: used - idle, pinned: this.#budget.countSetAsideUnder(limit) };
   }
 
   get queueTimeoutMs(): number {
@@ -399,6 +393,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   getDemands(nowMs: number): readonly Demand[] {
+    const hasRoom = this.findReservedLimit() === undefined;
     return this.#queues.flatMap((queue): Demand | [] => {
       const waiter = queue.first;
       if (waiter === undefined) return [];
@@ -409,40 +404,43 @@ export class BackendPool implements BackendConnectionPool, Claimant {
         pool: this,
         unservedMs,
         isFallbackRead: criteria.isFallbackRead === true,
-        mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS && !this.#mustLeaveRoom,
+        mayOpen: this.#openBackoff === null && this.#states.counts.opening < MAX_CONCURRENT_OPENS && hasRoom,
         reservedSlots: nowMs < this.#reservedSlotsUntilMs ? this.key.user.profile.reservedSlots : 0,
-        accepts: connection => connection === choice,
+        accepts: connection => hasRoom && connection === choice,
         reuse: connection => {
           queue.advance();
           this.#take(connection, criteria);
           waiter.settle(connection);
         },
-        open: hasRoom => {
+        open: haveExited => {
           queue.advance();
-          void this.#open(waiter, hasRoom);
+          void this.#open(waiter, haveExited);
         },
       };
     });
   }
 
   admitPin(connection: BackendConnection): boolean {
-    const hasRoom = this.#pinned.has(connection) || this.#pinned.size < this.key.user.profile.reservedSlots;
-    if (!hasRoom && !this.#observer.leavesRoomForOthers('pinnedCount')) return false;
-    this.#pinned.add(connection);
+    const record = this.#states.records.get(connection);
+    if (record === undefined || connection.isLost || record.use === 'pin') return true;
+    const { tenant, database, server } = this.#shared;
+    const hasRoom =
+      hasRoomForPin(server.pins, this.#budget.attainableMax) && hasRoomForPin(database.pins, database.max);
+    if (!hasRoom && tenant.pins >= this.key.user.profile.reservedSlots) return false;
+    this.#states.set(connection, record.state, 'pin');
     return true;
   }
 
   get hasUnsettledPins(): boolean {
-    return [...this.#pinned].some(connection => !this.#setAside.has(connection));
+    return this.#shared.server.pins > this.#shared.server.settledPins;
   }
 
   keep(connection: BackendConnection, session: ReclaimableSession | null): void {
-    if (this.#endFallbackRead(connection)) this.#budget.allocate();
-    if (session === null) return;
-    this.#stalled.delete(connection);
-    this.#setAside.add(connection);
-    this.limits[0].updateMax();
-    this.#budget.addSetAside(this, connection, session);
+    const record = this.#states.records.get(connection);
+    if (record === undefined || (session === null && record.use !== 'fallback-read')) return;
+    this.#states.set(connection, session ? 'set-aside' : record.state, record.use === 'pin' ? 'pin' : 'ordinary');
+    if (session) this.#budget.addSetAside(this, connection, session);
+    else this.#budget.allocate();
   }
 
   /** Checks out `count` connections and releases each at once, so that they are open before clients need them. */
@@ -465,8 +463,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   release(connection: BackendConnection): void {
     connection.checkIn();
     if (connection.isLost) return;
-    this.#queues[this.#fallbackReads.has(connection) ? 1 : 0].recordRelease();
-    this.#endCheckout(connection);
+    const record = this.#states.records.get(connection);
+    (record?.use === 'fallback-read' ? this.#fallbackQueue : this.#mainQueue).recordRelease();
+    // The connection counts against `poolSize` again, which decides below whether the pool keeps it.
+    if (record?.isBeyondPoolSize) {
+      this.#budget.remove(connection);
+      this.#states.set(connection, 'active');
+    }
     if (connection.hasEarlyBegin && connection.isIdle && connection.takeEarlyBegin())
       connection.endTransactionInBackground('ROLLBACK');
     if (connection.pendingCancels.size > 0) {
@@ -483,11 +486,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       !connection.isIdle ||
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
     if (this.#closed || isUnusable || isOverLimit(this))
-      return connection.destroy(new Error('the connection cannot be used again'));
+      return connection.discard(new Error('the connection cannot be used again'));
     const isExpired = this.#isExpired(connection, connection.idleSinceMs);
     if ((isExpired && !this.#needsSuccessor()) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
     if (connection.socket.isPaused()) connection.socket.resume();
+    this.#states.set(connection, 'idle');
     this.#idle.add(connection);
     this.#budget.addIdle(this, connection);
     if (isExpired) this.#renew(connection);
@@ -496,7 +500,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** True if the clients can write on only one connection. Their password may have changed since it opened. */
   #needsSuccessor(): boolean {
     const { role, user } = this.key;
-    return role === 'primary' && user.clientCount > 0 && this.openCount - this.#setAside.size === 1;
+    return role === 'primary' && user.clientCount > 0 && this.openCount - this.#states.counts['set-aside'] === 1;
   }
 
   /** Closes an expired connection once the pool has another. */
@@ -534,7 +538,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   #closeIdle(connection: BackendConnection): void {
-    if (this.#idle.remove(connection)) connection.end();
+    if (this.#states.records.get(connection)?.state === 'idle') connection.end();
   }
 
   /**
@@ -567,7 +571,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   close(): void {
     this.#closed = true;
     for (const waiter of this.#queues.flatMap(queue => queue.clear())) waiter.settle(new CheckoutSuperseded());
-    for (const abort of this.#pendingOpens) abort.abort();
+    for (const each of this.#states.records.keys()) if (each instanceof AbortController) each.abort();
     this.invalidateConnections();
   }
 
@@ -575,29 +579,25 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const { criteria } = waiter;
     const abort = new AbortController();
     const { signal } = abort;
-    this.#pendingOpens.add(abort);
-    this.#countConnection(1);
-    if (criteria.isFallbackRead) this.#countFallbackRead(1);
+    const use: CheckoutUse = criteria.isFallbackRead ? 'fallback-read' : 'ordinary';
+    this.#states.set(abort, 'opening', use);
     try {
       await Promise.race([hasRoom, once(signal, 'abort')]);
       signal.throwIfAborted();
       const revocation = this.key.role === 'replica' ? this.#revocation : null;
       if (revocation !== null && performance.now() - revocation.atMs < REVOKED_LOGIN_WAIT_MS) throw revocation.error;
       const connection = await openPooledConnection(this.key, this.#options, this.#waitForReplay, signal);
-      this.#pendingOpens.delete(abort);
+      this.#states.set(abort, null);
+      this.#states.set(connection, 'active', use);
       this.#revocation = null;
-      this.#connections.add(connection);
       connection.joinPool(this);
       this.#observer.onOpened(connection);
       this.#reusableConnections.add(connection);
-      if (criteria.isFallbackRead) this.#fallbackReads.add(connection);
       if (this.#closed) waiter.settle(new CheckoutSuperseded());
       if (waiter.isDone) this.release(connection);
       else waiter.settle(connection);
     } catch (error) {
-      this.#pendingOpens.delete(abort);
-      this.#countConnection(-1);
-      if (criteria.isFallbackRead) this.#countFallbackRead(-1);
+      this.#states.set(abort, null);
       this.#onOpenFailed(waiter, error as Error);
     } finally {
       this.#budget.allocate(this);
@@ -621,24 +621,25 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const mayWaitLong = this.key.role === 'primary' && !(error instanceof DefaultChangedError);
     // A pin may last for ever, and its connection is no more likely to fit than the idle ones that did not.
     const waitedMs = performance.now() - waiter.queuedAtMs;
-    const awaitsPin = this.#setAside.size > 0 && this.idleCount === 0 && waitedMs < REVOKED_LOGIN_PIN_WAIT_MS;
+    const awaitsPin =
+      this.#states.counts['set-aside'] > 0 && this.idleCount === 0 && waitedMs < REVOKED_LOGIN_PIN_WAIT_MS;
     const waitsForExisting =
       isLoginRevoked(error) && (this.busyCount > 0 || awaitsPin) && (mayWaitLong || waitedMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
-    if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);
+    if (!canUseIdle && !waitsForExisting && !full?.used && !full?.exits.size) return waiter.settle(error);
     const endBackoff = (): void => {
       this.#openBackoff = null;
       this.#budget.allocate();
     };
-    const hasMadeRoom = full !== null && this.#budget.closeIdleUnder(full);
+    const hasMadeRoom = full !== null && (this.#budget.closeIdleUnder(full) || full.exits.size > 0);
     this.#openBackoff ??= setTimeout(endBackoff, hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS).unref();
-    this.#queues[waiter.criteria.isFallbackRead ? 1 : 0].add(waiter, 'first');
+    (waiter.criteria.isFallbackRead ? this.#fallbackQueue : this.#mainQueue).add(waiter, 'first');
   }
 
   /** Returns the counter of the connections that PostgreSQL has found too many: the role's, the database's or all. */
   #getScopeOfRefusal({ fields }: LoginRefused): CountedLimit {
-    const [, role, database, server] = this.limits;
+    const { role, database, server } = this.#shared;
     const routine = fields.others?.get(ROUTINE_FIELD);
     return routine === 'InitializeSessionUserId' ? role : routine === 'CheckMyDatabase' ? database : server;
   }
@@ -653,38 +654,22 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     for (const idle of this.#idle.all.slice()) this.#closeIdle(idle);
   }
 
-  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
+  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean, wasRunning: boolean): void {
     const wasIdle = this.#idle.remove(connection);
     this.#budget.remove(connection);
-    this.#connections.delete(connection);
-    this.#endCheckout(connection);
-    this.#countConnection(-1);
+    // A backend counts against PostgreSQL's limits until it exits, and only then closes its socket (socket_close).
+    const exit = connection.socket.destroyed ? null : new Promise(resolve => connection.socket.once('close', resolve));
+    const isAbandoned = exit !== null && wasRunning && !wasIdle;
+    this.#states.set(connection, isAbandoned ? 'abandoned' : null);
+    if (isAbandoned)
+      void exit.then(() => {
+        this.#states.set(connection, null);
+        this.#budget.allocate();
+      });
+    else if (exit !== null) recordExit(this.limits, exit);
     const { fatalError } = connection.closeReason;
     if (fatalError !== null && classifyFatalError(fatalError) === 'session-or-server') this.#observer.onTerminated();
     if (isUnexpected && !wasIdle) this.#observer.onServerFailure();
     this.#budget.allocate();
-  }
-
-  #endCheckout(connection: BackendConnection): void {
-    this.#endFallbackRead(connection);
-    this.#pinned.delete(connection);
-    if (!this.#setAside.delete(connection) && !this.#stalled.delete(connection)) return;
-    this.#budget.remove(connection);
-    this.limits[0].updateMax();
-  }
-
-  /** Returns false if the connection was not checked out for a fallback read. */
-  #endFallbackRead(connection: BackendConnection): boolean {
-    if (!this.#fallbackReads.delete(connection)) return false;
-    for (const limit of this.limits.slice(this.#stalled.has(connection) ? 1 : 0)) limit.countFallbackRead(-1);
-    return true;
-  }
-
-  #countConnection(change: 1 | -1): void {
-    for (const limit of this.limits) limit.countConnection(change);
-  }
-
-  #countFallbackRead(change: 1 | -1): void {
-    for (const limit of this.limits) limit.countFallbackRead(change);
   }
 }

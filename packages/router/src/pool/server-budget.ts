@@ -6,72 +6,39 @@ import {
   allocateConnection,
   type ConnectionDemand,
   type ConnectionLimit,
+  getReserve,
   type IdleConnection,
+  mayUseReserve,
   OVERDUE_AFTER_MS,
   type RouterClaim,
   WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
 import type { BackendConnection, ReclaimableSession } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
+import { type CountedLimit, createLimit, isOverLimit } from './limit.ts';
 
 /**
  * Set aside for the connections that must never wait: one each for WAL positions, for logins, for the checks around a
  * change of primary, and for the first database's catalog.
  */
 const INTERNAL_CONNECTIONS = 4;
-
-class Limit implements ConnectionLimit {
-  /** The name of the setting, for error messages. */
-  readonly setting: string;
-  readonly hasReserve: boolean;
-  readonly #getMax: () => number;
-  max: number;
-  used = 0;
-  fallbackReads = 0;
-
-  constructor(setting: string, getMax: () => number, hasReserve: boolean) {
-    this.setting = setting;
-    this.#getMax = getMax;
-    this.max = getMax();
-    this.hasReserve = hasReserve;
-  }
-
-  /** Must be called when an input of `getMax` has changed. */
-  updateMax(): void {
-    this.max = this.#getMax();
-  }
-
-  countConnection(change: 1 | -1): void {
-    this.used += change;
-  }
-
-  countFallbackRead(change: 1 | -1): void {
-    this.fallbackReads += change;
-  }
-}
-
-/** The counters of one {@link ConnectionLimit}. */
-export type CountedLimit = Readonly<Limit>;
-
-export const createLimit = (setting: string, getMax: () => number, hasReserve = false): CountedLimit =>
-  new Limit(setting, getMax, hasReserve);
-
-/** Returns true if a pool is above one of its limits, because it uses reserved slots or the limit was lowered. */
-export function isOverLimit({ limits }: AllocationPool): boolean {
-  for (const { used, max } of limits) if (used > max) return true;
-  return false;
-}
+/** Stands in for the setting of a tenant's counters, which have no limit. */
+const TENANT = 'tenant';
 
 /** A waiter, with the ways to serve it. Each takes the waiter out of its queue at once. */
 export interface Demand extends ConnectionDemand<BackendConnection> {
+  readonly pool: Claimant;
   readonly reuse?: (connection: BackendConnection) => void;
-  /** `hasRoom` resolves when the backends of the replaced connections have exited. */
+  /** `hasRoom` resolves when the backends whose room it takes have exited. */
   readonly open: (hasRoom: Promise<unknown>) => void;
 }
 
 /** Something that waits for connections: a pool, or the catalog connections. */
 export interface Claimant extends AllocationPool {
+  readonly limits: readonly CountedLimit[];
   readonly waitingCount: number;
+  /** Returns a limit of which only the reserve is left, if the claimant may not use that. */
+  findReservedLimit?(): CountedLimit | undefined;
   getDemands(nowMs: number): readonly Demand[];
   /** Called regularly while the claimant has waiters. */
   reviewWaits?(nowMs: number): void;
@@ -95,18 +62,35 @@ export class ServerBudget {
   readonly #setAside = new Map<BackendConnection, { pool: AllocationPool; session: ReclaimableSession }>();
   #share = Number.POSITIVE_INFINITY;
   #attainableShare = Number.POSITIVE_INFINITY;
+  /** See {@link setShare}. */
+  #keptMax = 0;
   /** Guards against reentrancy: closing a connection calls {@link allocate} again. */
   #isAllocating = false;
   #reviewTimer: NodeJS.Timeout | null = null;
 
   constructor(options: RouterOptions) {
     this.#options = options;
-    this.limit = createLimit('maxServerConnections', () => Math.max(1, this.#allowance - INTERNAL_CONNECTIONS), true);
+    const getMax = (): number =>
+      Math.max(this.#shareMax, Math.min(this.#keptMax, options.maxServerConnections - INTERNAL_CONNECTIONS));
+    this.limit = createLimit('maxServerConnections', getMax, {
+      allowsReservedSlots: true,
+      getReserve: max => max - this.#shareMax + this.#getReserve(this.#shareMax),
+    });
     this.catalogLimit = createLimit('maxServerConnections', () => Math.ceil(this.limit.max / 2));
   }
 
   get #allowance(): number {
     return Math.min(this.#share, this.#options.maxServerConnections);
+  }
+
+  get #shareMax(): number {
+    return Math.max(1, this.#allowance - INTERNAL_CONNECTIONS);
+  }
+
+  /** Even a small share has a reserve if the whole budget has one. */
+  #getReserve(shareMax: number): number {
+    const whole = getReserve(this.#options.maxServerConnections - INTERNAL_CONNECTIONS);
+    return Math.max(getReserve(shareMax), Math.min(whole, Number(shareMax > 1)));
   }
 
   /** True if connections are too scarce to open one merely because it would be better than an idle one. */
@@ -117,10 +101,12 @@ export class ServerBudget {
   /** What the router tells the other routers. */
   get claim(): RouterClaim {
     const held = this.limit.used + INTERNAL_CONNECTIONS;
-    let wanted = held - this.#idle.size;
+    let wanted = this.limit.used - this.limit.idle;
     for (const { waitingCount, limits } of this.#waiting)
       wanted += Math.max(0, Math.min(waitingCount, ...limits.slice(0, -1).map(({ max, used }) => max - used)));
-    return { claimed: Math.max(held, this.#allowance), held, wanted };
+    // The reserve is a part of the share that includes it.
+    wanted += this.#getReserve(wanted + getReserve(wanted) + 1) + INTERNAL_CONNECTIONS;
+    return { claimed: Math.max(held, this.#allowance + this.limit.max - this.#shareMax), held, wanted };
   }
 
   /** The most connections that the pools could have, once other routers have given up what they do not need. */
@@ -129,8 +115,16 @@ export class ServerBudget {
     return allowance - INTERNAL_CONNECTIONS - this.catalogLimit.used;
   }
 
-  /** Restricts this router to `share` connections, because other routers use the server too. */
+  /**
+   * Restricts this router to `share` connections, because other routers use the server too. While its large tenants and
+   * its pins hold more than that, the router keeps a reserve above them. It gives up their connections as they return.
+   */
   setShare(share: number, attainableShare: number): void {
+    const { max, settledPins } = this.limit;
+    let held = settledPins + this.catalogLimit.used;
+    for (const { setting, inUse } of this.#tenantLimits.values())
+      if (setting === TENANT && !mayUseReserve(inUse - 1, getReserve(max))) held += inUse;
+    this.#keptMax = Math.min(max, held + getReserve(held));
     this.#share = share;
     this.#attainableShare = attainableShare;
     this.onLimitsChanged();
@@ -143,12 +137,26 @@ export class ServerBudget {
     this.allocate();
   }
 
-  getTenantLimit(setting: 'roleConnections' | 'databaseConnections', name: string): CountedLimit {
-    const key = `${setting} ${name}`;
-    const limit =
-      this.#tenantLimits.get(key) ?? createLimit(setting, () => getTenantValue(this.#options[setting], name));
-    this.#tenantLimits.set(key, limit);
-    return limit;
+  /** Returns the counters that the pools of one role in one database share with each other and with other pools. */
+  getSharedLimits(
+    role: string,
+    database: string,
+  ): Readonly<Record<'tenant' | 'role' | 'database' | 'server', CountedLimit>> {
+    const options = this.#options;
+    const get = (name: string, ...args: Parameters<typeof createLimit>): CountedLimit => {
+      const key = `${args[0]} ${name}`;
+      const limit = this.#tenantLimits.get(key) ?? createLimit(...args);
+      this.#tenantLimits.set(key, limit);
+      return limit;
+    };
+    return {
+      tenant: get(`${role}\0${database}`, TENANT, () => Number.POSITIVE_INFINITY),
+      role: get(role, 'roleConnections', () => getTenantValue(options.roleConnections, role)),
+      database: get(database, 'databaseConnections', () => getTenantValue(options.databaseConnections, database), {
+        getReserve,
+      }),
+      server: this.limit,
+    };
   }
 
   /** Forgets the roles and databases that have no connection, unless their limit is in `referenced`. */
@@ -189,25 +197,20 @@ export class ServerBudget {
     if (this.#waiting.size === 0) return false;
     for (const other of this.#waiting) {
       if (other === holder) continue;
-      const full = other.limits.filter(({ used, max }) => used >= max);
+      const reserved = other.findReservedLimit?.();
+      const full = other.limits.filter(limit => limit.used >= limit.max || limit === reserved);
       if (full.length === 0 || !full.every(limit => holder.limits.includes(limit))) continue;
       if (other.getDemands(performance.now()).some(({ unservedMs }) => unservedMs >= minMs)) return true;
     }
     return false;
   }
 
-  /** Returns true if the limit has been reached, and no idle connection can make room under it. */
-  isFull(limit: ConnectionLimit): boolean {
-    let surplus = limit.used - limit.max;
-    if (surplus < 0) return false;
-    for (const { pool } of this.#idle.values()) if (pool.limits.includes(limit) && --surplus < 0) return false;
-    return true;
-  }
-
   /** Returns true if a client waits for room under the limit, or the limit was lowered, as for another router. */
-  isRoomWantedUnder(limit: ConnectionLimit): boolean {
-    if (!this.isFull(limit)) return false;
-    return limit.used > limit.max || [...this.#waiting].some(({ limits }) => limits.includes(limit));
+  isRoomWantedUnder(limit: CountedLimit): boolean {
+    if (limit.used - limit.idle > (limit === this.limit ? this.#shareMax : limit.max)) return true;
+    for (const claimant of this.#waiting)
+      if (limit.isFull ? claimant.limits.includes(limit) : claimant.findReservedLimit?.() === limit) return true;
+    return false;
   }
 
   /** Ends one idle session that is pinned as a precaution, if set-aside connections fill over half of the limit. */
@@ -238,7 +241,11 @@ export class ServerBudget {
     const step = demands.length === 0 ? null : allocateConnection(demands, [...this.#idle.values()]);
     if (step === null) return false;
     if (step.kind === 'reuse') step.demand.reuse?.(step.connection);
-    else step.demand.open(Promise.all(step.replaced.map(closeAndAwaitExit)));
+    else {
+      for (const connection of step.replaced) connection.end();
+      const lackingRoom = step.demand.pool.limits.filter(({ used, exits, max }) => used + exits.size >= max);
+      step.demand.open(Promise.all(lackingRoom.flatMap(({ exits }) => [...exits])));
+    }
     return true;
   }
 
@@ -247,10 +254,4 @@ export class ServerBudget {
     for (const claimant of this.#waiting) claimant.reviewWaits?.(performance.now());
     this.allocate();
   }
-}
-
-/** A backend counts against PostgreSQL's limits until it exits, and only then closes its socket (socket_close). */
-function closeAndAwaitExit(connection: BackendConnection): Promise<unknown> {
-  connection.end();
-  return new Promise(resolve => connection.socket.once('close', resolve));
 }

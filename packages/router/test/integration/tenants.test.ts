@@ -111,7 +111,8 @@ describe('the budget of a server', () => {
     const proxies = await times(2, () => startExtraProxy(fixture, { maxServerConnections: 20 }));
     await until('each has half', async () => (await countBackends("application_name LIKE '%claim=10 %'")) === 2);
     for (const proxy of proxies) {
-      const clients = await times(10, () => login(proxy, 'web'));
+      // One proxy can get ten, of which one is the reserve.
+      const clients = await times(9, () => login(proxy, 'web'));
       await Promise.all(clients.map(hold));
       expect(await countBackends()).toBeLessThanOrEqual(20);
       await Promise.all(clients.map(client => client.query('COMMIT')));

@@ -103,9 +103,82 @@ test.each([{ maxServerConnections: INTERNAL + 4 }, { databaseConnections: { post
     await other.query(INSERT);
     await other.end();
     await until('the other role has left', () => proxy.proxy.stats().clients === 6);
-    await last!.query('LISTEN news');
+    await expect(last!.query('LISTEN news')).rejects.toMatchObject(refusal);
   },
 );
+
+/** Blocks all writes to `audit`. Returns the number of backends that wait for the lock, and a way to end it. */
+async function lockAudit() {
+  const holder = await connectClient(await startExtraProxy(fixture, {}));
+  await holder.query('BEGIN; LOCK audit IN SHARE MODE');
+  const countBlocked = async () => (await sql(fixture.primary, 'SELECT FROM pg_locks WHERE NOT granted')).length;
+  return { countBlocked, unlock: () => holder.query('COMMIT') };
+}
+
+test.each([2, 50])(
+  'G11: writers behind a lock leave the reserve to a later client, with poolSize %d',
+  async poolSize => {
+    const proxy = await startExtraProxy(fixture, { poolSize, maxServerConnections: INTERNAL + 5 });
+    const [writers, lock] = [await loginMany(proxy, 7), await lockAudit()];
+    const writes = Promise.all(writers.map(each => each.query('INSERT INTO audit VALUES (0)')));
+    await until('the pool is full', async () => (await lock.countBlocked()) >= 4);
+    await (await login(proxy, 'jobs')).query(INSERT);
+    expect(await lock.countBlocked()).toBe(4);
+    await lock.unlock();
+    await writes;
+  },
+);
+
+test('G11: a router keeps its reserve when another one asks for the connections that are blocked', async () => {
+  const options = { maxServerConnections: 40 };
+  const [first, second] = [await startExtraProxy(fixture, options), await startExtraProxy(fixture, options)];
+  const [early, late, lock] = [await loginMany(first, 30), await loginMany(second, 20), await lockAudit()];
+  const writes = early.map(each => each.query('INSERT INTO audit VALUES (0)'));
+  await until('the first router has more than half', async () => (await lock.countBlocked()) >= 20);
+  writes.push(...late.map(each => each.query('INSERT INTO audit VALUES (0)')));
+  const claims = "SELECT FROM pg_stat_activity WHERE application_name ~ 'limit=40 .* want=[2-4].$'";
+  await until('both want more', async () => (await sql(fixture.primary, claims)).length === 2);
+  for (let round = 0; round < 2; round++) {
+    const [{ now }] = (await sql(fixture.primary, 'SELECT now()::text')) as [{ now: string }];
+    await until(
+      'both have exchanged claims',
+      async () => (await sql(fixture.primary, `${claims} AND query_start > '${now}' AND query ~ 'want='`)).length === 2,
+    );
+  }
+  for (const proxy of [first, second]) await (await login(proxy, 'jobs')).query(INSERT);
+  await lock.unlock();
+  await Promise.all(writes);
+});
+
+test('G11: abandoned writes count until their backends exit, and still finish', async () => {
+  const options = { poolSize: 2, maxServerConnections: INTERNAL + 5 };
+  const proxy = await startExtraProxy(fixture, options);
+  const [[next, ...writers], lock] = [await loginMany(proxy, 5), await lockAudit()];
+  for (const [i, writer] of writers.entries()) {
+    const write = writer.query('INSERT INTO audit VALUES (42)').catch(() => undefined);
+    await until('the write is blocked', async () => (await lock.countBlocked()) > i);
+    writer.connection.stream.destroy();
+    await write;
+  }
+  await until('the writers have gone', () => proxy.proxy.stats().clients === 1);
+  expect(poolOf(proxy).connections).toBe(4);
+  const retry = next!.query(INSERT);
+  await (await login(proxy, 'jobs')).query(INSERT);
+  expect(poolOf(proxy).waiting).toBe(1);
+  await lock.unlock();
+  await retry;
+  await until('the backends have exited', () => poolOf(proxy).connections === poolOf(proxy).idle);
+  expect(await sql(fixture.primary, 'SELECT FROM audit WHERE i = 42')).toHaveLength(4);
+});
+
+test('an abandoned write that keeps sending output ends, as on one server', async () => {
+  const proxy = await startExtraProxy(fixture, {});
+  const writer = await login(proxy);
+  writer.once('notice', () => writer.connection.stream.destroy());
+  await writer.query("DO $$ BEGIN LOOP RAISE NOTICE '%', repeat('x', 9000); END LOOP; END $$").catch(() => undefined);
+  const running = "SELECT FROM pg_stat_activity WHERE usename = 'web' AND state = 'active'";
+  await until('the backend has exited', async () => (await sql(fixture.primary, running)).length === 0);
+});
 
 test('G11: clients that only queue for a lock are not refused as pins', async () => {
   const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + 4 });

@@ -44,5 +44,5 @@ test('every limit follows changed options', () => {
     maxServerConnections: 24,
   });
   pools.onOptionsChanged();
-  expect(limits.map(({ max }) => max)).toEqual([1, 2, 3, 20, 10]);
+  expect(limits.map(({ max }) => max)).toEqual([1, Number.POSITIVE_INFINITY, 2, 3, 20, 10]);
 });

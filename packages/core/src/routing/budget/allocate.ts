@@ -8,7 +8,7 @@ export interface ConnectionLimit {
   /** Of those, the ones that are checked out for reads that have fallen back to the primary. */
   readonly fallbackReads: number;
   /** True if a privileged role may exceed `max` by its reserved slots. */
-  readonly hasReserve: boolean;
+  readonly allowsReservedSlots: boolean;
 }
 
 export interface AllocationPool {
@@ -50,7 +50,8 @@ const FALLBACK_READ_SHARE = 0.8;
 export const hasRoomForRead = (limit: ConnectionLimit, extra = 0): boolean =>
   limit.fallbackReads < Math.max(1, Math.floor(limit.max * FALLBACK_READ_SHARE)) + extra;
 
-const getReserve = ({ hasReserve }: ConnectionLimit, reservedSlots: number): number => (hasReserve ? reservedSlots : 0);
+const getExtraSlots = ({ allowsReservedSlots }: ConnectionLimit, reservedSlots: number): number =>
+  allowsReservedSlots ? reservedSlots : 0;
 const getSize = ({ limits }: AllocationPool): number => limits[0]!.used;
 
 /**
@@ -86,7 +87,7 @@ export function allocateConnection<Connection, Demand extends ConnectionDemand<C
 }
 
 const isWithinReadShare = ({ isFallbackRead, pool, reservedSlots }: ConnectionDemand<never>): boolean =>
-  !isFallbackRead || pool.limits.every(limit => hasRoomForRead(limit, getReserve(limit, reservedSlots)));
+  !isFallbackRead || pool.limits.every(limit => hasRoomForRead(limit, getExtraSlots(limit, reservedSlots)));
 
 /**
  * Returns true if `demand` would take the last room under a limit that `oldest` needs too. If different pools fill the
@@ -101,7 +102,7 @@ function mustLeaveRoom(
   if (demand === oldest || oldest.unservedMs < STARVING_AFTER_MS || !oldest.mayOpen) return false;
   const shared = demand.pool.limits.filter(limit => oldest.pool.limits.includes(limit));
   const isLastRead = (limit: ConnectionLimit): boolean =>
-    !hasRoomForRead(limit, getReserve(limit, demand.reservedSlots) - 1);
+    !hasRoomForRead(limit, getExtraSlots(limit, demand.reservedSlots) - 1);
   if (oldest.isFallbackRead && demand.isFallbackRead && shared.some(isLastRead)) return true;
   const isLastConnection = (limit: ConnectionLimit): boolean =>
     limit.used - idle.filter(({ pool }) => pool.limits.includes(limit)).length >= limit.max - 1;
@@ -117,7 +118,7 @@ function findConnectionsToReplace<Connection>(
   for (const limit of pool.limits) {
     if (limit.used < limit.max) continue;
     const counted = candidates.filter(each => each.pool.limits.includes(limit));
-    if (limit.used - counted.length >= limit.max + getReserve(limit, reservedSlots)) return null;
+    if (limit.used - counted.length >= limit.max + getExtraSlots(limit, reservedSlots)) return null;
     const remaining = counted.filter(each => !replaced.has(each));
     const surplus = limit.used + 1 - limit.max - (counted.length - remaining.length);
     for (const each of remaining.slice(0, Math.max(0, surplus))) replaced.add(each);

@@ -7,8 +7,6 @@
 const STALLED_AFTER_MS = 1_000;
 /** While clients wait, the rules are applied this often. */
 export const WAIT_REVIEW_INTERVAL_MS = 50;
-/** The part of a shared limit that one role leaves to the clients of others. */
-const SHARE_FOR_OTHERS = 0.1;
 
 /** The first waiter of one of a pool's queues. Times are in milliseconds. */
 export interface QueueFacts {
@@ -39,25 +37,23 @@ export function decideOnWait(facts: QueueFacts): 'wait' | 'replace-blocked' | 'g
   return waitedMs >= timeoutMs / 2 ? 'replace-blocked' : 'wait';
 }
 
-/** The connections under the limit of a server or a database, as one role sees them. */
-export interface RoleShare {
-  readonly max: number;
-  readonly heldByRole: number;
-  readonly heldByOthers: number;
-  /** Returns the number of connected clients of other roles. It is called only close to the limit. */
-  readonly countOtherClients: () => number;
-}
+/**
+ * Returns the reserve of a server's or a database's limit: a tenth. Below four connections there is none, because one
+ * application may need them all at once.
+ */
+export const getReserve = (max: number): number => (max >= 4 && Number.isFinite(max) ? Math.ceil(max / 10) : 0);
 
 /**
- * Returns true if a role may take one more connection for a pin or for a grown pool. It leaves one to each client of
- * another role, so clients that fit the limit are never refused. It leaves at most a tenth of the limit, and no more
- * than it would hold itself, so that a small role still gets a pin beside a large one.
+ * Returns true if a tenant (one role in one database) may check out a connection of the reserve. It must use less than
+ * a third of the `free` ones, so each tenant that is blocked leaves most of the rest to the next.
+ *
+ * @param inUse The tenant's connections that are checked out or abandoned. Its admitted pins do not count, because they
+ *   have a limit of their own, and its other clients must still be able to write.
  */
-export function leavesRoomForOthers({ max, heldByRole, heldByOthers, countOtherClients }: RoleShare): boolean {
-  const left = Math.max(0, max - heldByRole - heldByOthers - 1);
-  if (left >= Math.min(max * SHARE_FOR_OTHERS, heldByRole + 1)) return true;
-  return left >= countOtherClients() - heldByOthers;
-}
+export const mayUseReserve = (inUse: number, free: number): boolean => inUse * 3 < Math.max(1, free);
+
+/** Returns true if one more session may be pinned under a limit, beside the `pinned` ones of all tenants. */
+export const hasRoomForPin = (pinned: number, max: number): boolean => pinned < max - getReserve(max);
 
 /** A drain consists of rounds. Each begins by holding all new work, so that the drain can end under constant load. */
 const DRAIN_ROUND_MS = 500;

@@ -2,7 +2,7 @@
 
 import { expect, test } from 'vitest';
 import { byTier } from '../../../../../test/support/tier.ts';
-import { SequenceHold } from '../../../src/routing/index.ts';
+import { getReserve, SequenceHold } from '../../../src/routing/index.ts';
 import { SeededRandom } from '../random.ts';
 import { RULES, type Rules, SimulatedRouter, type Thread } from './router.ts';
 
@@ -75,6 +75,12 @@ function* after(router: SimulatedRouter, ms: number, thread: Thread): Thread {
   yield* thread;
 }
 
+const LOCK_ENDS_AT_MS = 9_000;
+
+function* until(router: SimulatedRouter, atMs: number): Thread {
+  yield* router.sleep(atMs - router.nowMs);
+}
+
 /** Divides the whole budget among random applications of up to three roles. */
 function drawFittingClients(router: SimulatedRouter, budget: number, random: SeededRandom): Thread[] {
   const threads: Thread[] = [];
@@ -94,17 +100,33 @@ const WORKLOADS = {
   ],
   'more users of lastval() than connections': (router, budget, random) => lastvalUsers(router, 'a', budget * 3, random),
   'more pins of one role than connections': (router, budget, random) => [
-    ...times(budget + 5, () => listen(router, 'a', () => undefined)),
+    ...times(budget + 10, () => listen(router, 'a', () => undefined)),
     ...times(random.int(1, 9), () => after(router, 9_000, router.transact(router.connect('b'), 'write'))),
   ],
+  'more writers behind a lock than connections': (router, budget) =>
+    times(budget + 10, () => router.transact(router.connect('a'), 'write', until(router, LOCK_ENDS_AT_MS))),
+  'writers that give up behind a lock and retry': (router, budget) =>
+    times(budget + 10, i => {
+      const client = router.connect('a');
+      return after(router, i * 100, router.transact(client, 'write', router.abandon(client, LOCK_ENDS_AT_MS)));
+    }),
+  'long statements': (router, budget) =>
+    times(budget >> 1, () => {
+      const client = router.connect('a');
+      return router.transact(client, 'read', router.runLongStatement(client));
+    }),
 } satisfies Record<string, typeof drawFittingClients>;
 type Workload = keyof typeof WORKLOADS;
 
 function simulate(workload: Workload, seed: number, rules: Rules): string[] {
   const random = new SeededRandom(seed, 0);
   const budget = random.int(6, 60);
-  const router = new SimulatedRouter(rules, random.int(1, budget), budget);
-  router.run(WORKLOADS[workload](router, budget, random));
+  // The reserve comes on top of the connections that the applications may use.
+  const max = budget + getReserve(budget + getReserve(budget));
+  const router = new SimulatedRouter(rules, random.int(1, budget), max);
+  const bystanders = [1_000, 4_000, 7_500].map(ms => after(router, ms, router.checkBystander()));
+  router.run([...WORKLOADS[workload](router, budget, random), ...bystanders]);
+  router.run([router.checkRecovery()]);
   return [...router.problems];
 }
 
@@ -170,10 +192,23 @@ test.each<[string, Partial<Rules>, Workload, string]>([
   ],
   [
     'pins have no limit',
-    { leavesRoomForOthers: () => true },
+    { hasRoomForPin: () => true },
     'more pins of one role than connections',
-    'a client timed out',
+    'a bystander was not served',
   ],
+  [
+    'growth takes the reserve',
+    { mayUseReserve: () => true },
+    'more writers behind a lock than connections',
+    'a bystander was not served',
+  ],
+  [
+    'abandoned backends are forgotten',
+    { countsAbandoned: false },
+    'writers that give up behind a lock and retry',
+    'the budget was exceeded',
+  ],
+  ['long statements pin', { pinsLongStatements: true }, 'long statements', 'a client without state holds a backend'],
 ])('the simulation finds the fault if %s', (_, change, workload, problem) => {
   expect(SEEDS.some(seed => simulate(workload, seed, { ...RULES, ...change }).includes(problem))).toBe(true);
 });

@@ -3,9 +3,11 @@
 import {
   allocateConnection,
   decideOnWait,
+  getReserve,
+  hasRoomForPin,
   isDrainAdmitting,
-  leavesRoomForOthers,
   mayBeginDuringDrain,
+  mayUseReserve,
   SequenceHold,
   type TransactionKind,
   UNSEEN_KIND,
@@ -18,21 +20,34 @@ const DRAIN_TIMEOUT_MS = 5_000;
 const SHORT_PIN_MS = 100;
 /** A client may wait this long for room that an idle sequence hold takes. */
 const MAX_WAIT_BESIDE_HOLD_MS = 1_000;
+const MAX_BYSTANDER_WAIT_MS = 1_000;
+const MAX_RECOVERY_MS = 120_000;
 
 /** A test replaces one rule, to show that the simulation needs it. */
 export interface Rules {
   readonly decideOnWait: typeof decideOnWait;
-  readonly leavesRoomForOthers: typeof leavesRoomForOthers;
+  readonly mayUseReserve: typeof mayUseReserve;
+  readonly hasRoomForPin: typeof hasRoomForPin;
+  readonly countsAbandoned: boolean;
+  readonly pinsLongStatements: boolean;
   readonly mayBeginDuringDrain: typeof mayBeginDuringDrain;
   readonly SequenceHold: typeof SequenceHold;
 }
-export const RULES: Rules = { decideOnWait, leavesRoomForOthers, mayBeginDuringDrain, SequenceHold };
+export const RULES: Rules = {
+  decideOnWait,
+  mayUseReserve,
+  hasRoomForPin,
+  countsAbandoned: true,
+  pinsLongStatements: false,
+  mayBeginDuringDrain,
+  SequenceHold,
+};
 
 /** An application's thread. Each `yield` lasts one tick. */
 export type Thread<Result = void> = Generator<undefined, Result>;
 
 interface Pool {
-  readonly limits: readonly { max: number; used: number; fallbackReads: number; hasReserve: boolean }[];
+  readonly limits: readonly { max: number; used: number; fallbackReads: number; allowsReservedSlots: boolean }[];
   readonly queue: Client[];
   servedAtMs: number;
   releasedAtMs: number;
@@ -44,12 +59,13 @@ export interface Client {
   /** An `extra` connection does not count against the pool's size. */
   connection: 'none' | 'counted' | 'extra';
   isPinned: boolean;
+  hasState: boolean;
   work: { readonly kind: string; readonly startedAtMs: number } | null;
   /** When the client began to wait for a connection, or ended its last work. */
   sinceMs: number;
 }
 
-const createLimit = (max: number) => ({ max, used: 0, fallbackReads: 0, hasReserve: false });
+const createLimit = (max: number) => ({ max, used: 0, fallbackReads: 0, allowsReservedSlots: false });
 
 export class SimulatedRouter {
   readonly problems: Set<string> = new Set();
@@ -64,6 +80,8 @@ export class SimulatedRouter {
   #idle: { readonly pool: Pool; readonly connection: object }[] = [];
   #drain: { startedAtMs: number; kinds: Map<string, TransactionKind> } | null = null;
   #isAdmitting = false;
+  /** The backends that run although the router does not count them. */
+  #forgotten = 0;
 
   constructor(rules: Rules, poolSize: number, budget: number) {
     this.#rules = rules;
@@ -76,7 +94,7 @@ export class SimulatedRouter {
     const pool = this.#pools.get(role) ?? { limits, queue: [], servedAtMs: 0, releasedAtMs: 0 };
     this.#pools.set(role, pool);
     const hold = new this.#rules.SequenceHold();
-    this.#clients.push({ pool, hold, connection: 'none', isPinned: false, work: null, sinceMs: 0 });
+    this.#clients.push({ pool, hold, connection: 'none', isPinned: false, hasState: false, work: null, sinceMs: 0 });
     return this.#clients.at(-1)!;
   }
 
@@ -105,7 +123,41 @@ export class SimulatedRouter {
 
   /** Call this in a transaction. Returns false if the pin is refused. */
   pin(client: Client): boolean {
-    return (client.isPinned = this.#leavesRoom(client.pool, each => each.isPinned));
+    const pinned = this.#clients.filter(each => each.hasState).length;
+    return (client.isPinned = client.hasState = this.#rules.hasRoomForPin(pinned, this.#server.max));
+  }
+
+  /** The body of a transaction whose statement leaves no state, but is too long for the parser. */
+  *runLongStatement(client: Client): Thread {
+    yield;
+    client.isPinned ||= this.#rules.pinsLongStatements;
+  }
+
+  /** The body of a transaction whose client disconnects, while its backend is blocked until `untilMs`. */
+  *abandon(client: Client, untilMs: number): Thread {
+    this.#makeExtra(client);
+    const forgotten = Number(!this.#rules.countsAbandoned);
+    for (const limit of client.pool.limits) limit.used -= forgotten;
+    this.#forgotten += forgotten;
+    yield* this.sleep(untilMs - this.nowMs);
+    for (const limit of client.pool.limits) limit.used += forgotten;
+    this.#forgotten -= forgotten;
+  }
+
+  /** A new client of another role writes, and must not wait, except for a switchover. */
+  *checkBystander(): Thread {
+    const client = this.connect('bystander');
+    for (const write = this.transact(client, 'write'); !write.next().done; yield)
+      if (client.pool.queue.includes(client) && this.nowMs - client.sinceMs > MAX_BYSTANDER_WAIT_MS)
+        this.problems.add('a bystander was not served');
+  }
+
+  /** Call this when the applications have finished. */
+  *checkRecovery(): Thread {
+    yield* this.checkBystander();
+    const isHeldInVain = (): boolean => this.#clients.some(each => each.connection !== 'none' && !each.hasState);
+    for (const untilMs = this.nowMs + MAX_RECOVERY_MS; isHeldInVain(); yield)
+      if (this.nowMs > untilMs) this.problems.add('a client without state holds a backend');
   }
 
   *switchOver(): Thread {
@@ -126,7 +178,7 @@ export class SimulatedRouter {
       left = left.filter(thread => !thread.next().done);
       if (this.nowMs % WAIT_REVIEW_INTERVAL_MS === 0) this.#review();
       while (this.#serveNext());
-      if (this.#server.used > this.#server.max) this.problems.add('the budget was exceeded');
+      if (this.#server.used + this.#forgotten > this.#server.max) this.problems.add('the budget was exceeded');
     }
     for (const pool of this.#pools.values()) {
       const kept = this.#clients.filter(each => each.pool === pool && each.connection !== 'none').length;
@@ -150,12 +202,13 @@ export class SimulatedRouter {
     this.#drain?.kinds.set(kind, { ...seen, [field]: Math.max(seen[field] ?? 0, this.nowMs - startedAtMs) });
   }
 
-  #leavesRoom(pool: Pool, holds: (client: Client) => boolean): boolean {
-    const others = this.#clients.filter(each => each.pool !== pool);
-    const heldByOthers = others.filter(holds).length;
-    const heldByRole = this.#clients.filter(holds).length - heldByOthers;
-    const { max } = this.#server;
-    return this.#rules.leavesRoomForOthers({ max, heldByRole, heldByOthers, countOtherClients: () => others.length });
+  #hasRoom(pool: Pool): boolean {
+    const { max, used } = this.#server;
+    const free = max - used + this.#idle.length;
+    if (free > getReserve(max)) return true;
+    const isInUse = ({ connection, hasState }: Client): boolean =>
+      connection === 'counted' || (connection === 'extra' && !hasState);
+    return this.#rules.mayUseReserve(this.#clients.filter(each => each.pool === pool && isInUse(each)).length, free);
   }
 
   get #isServerFull(): boolean {
@@ -172,7 +225,7 @@ export class SimulatedRouter {
         waitedMs,
         timeoutMs: QUEUE_TIMEOUT_MS,
         sinceReleaseMs: this.nowMs - pool.releasedAtMs,
-        fullLimit: this.#isServerFull ? 'shared' : 'pool',
+        fullLimit: this.#isServerFull || !this.#hasRoom(pool) ? 'shared' : 'pool',
         isDraining: this.#drain !== null,
       });
       if (decision === 'wait') continue;
@@ -184,7 +237,9 @@ export class SimulatedRouter {
 
   #reviewKept(client: Client): void {
     if (client.connection === 'none') return;
-    const isWanted = this.#isServerFull && [...this.#pools.values()].some(({ queue }) => queue.length > 0);
+    const isWanted = [...this.#pools.values()].some(
+      pool => pool.queue.length > 0 && (this.#isServerFull || !this.#hasRoom(pool)),
+    );
     client.hold.expire(this.nowMs, isWanted);
     const idleMs = this.nowMs - client.sinceMs;
     if (!client.isPinned && !client.hold.isExpectingRead) return this.#release(client);
@@ -217,11 +272,9 @@ export class SimulatedRouter {
         pool,
         unservedMs: this.nowMs - Math.max(pool.servedAtMs, pool.queue[0]!.sinceMs),
         isFallbackRead: false,
-        mayOpen:
-          this.#clients.filter(each => each.pool === pool && each.work !== null).length < this.#poolSize ||
-          this.#leavesRoom(pool, each => each.connection !== 'none'),
+        mayOpen: this.#hasRoom(pool),
         reservedSlots: 0,
-        accepts: () => true,
+        accepts: () => this.#hasRoom(pool),
       }));
     const step = allocateConnection(demands, this.#idle);
     if (step === null) return false;
