@@ -1,5 +1,8 @@
 // Lets VACUUM wait for the replicas' feedback (hot_standby_feedback). Even an idle replica reports its oldest snapshot
 // only every wal_receiver_status_interval, and until then the primary treats the latest writes as still in use.
+//
+// A command that rewrites a table waits for all sessions' writes, because it is too costly to repeat. A plain VACUUM
+// waits only for those of its own session, or a job would wait once for each table beside any writer.
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -12,8 +15,6 @@ type Components = SessionComponents<'context' | 'state' | 'inFlight'>;
 /** Two of the members' intervals. A replica that is later has an old snapshot, or lags. */
 const MAX_WAIT_MS = 2_000;
 const POLL_INTERVAL_MS = 50;
-/** These programs send one statement for each table, but their user has given one command. */
-const BATCH_PROGRAMS: ReadonlySet<unknown> = new Set(['vacuumdb', 'clusterdb']);
 
 const HORIZON_SQL = 'SELECT pg_catalog.xid(pg_catalog.pg_snapshot_xmin(pg_catalog.pg_current_snapshot()))';
 /** Without a slot, a replica's feedback is in its WAL sender. That is a backend without a database. */
@@ -25,10 +26,11 @@ const buildOlderFeedbackQuery = (xid: number): string => `SELECT FROM (
 /** Decides for one session when a command waits. */
 export class StandbyFeedbackWait {
   readonly #components: Components;
-  /** The command that has waited and has not ended yet. */
+  /** The command that needs no further wait and has not ended yet. */
   command: ClientRequest | null = null;
   /** The primary's oldest running transaction ID, as of which the session has nothing to wait for. */
   #settledHorizon: Promise<number | null> | null = null;
+  #lastWaitAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(components: Components) {
     this.#components = components;
@@ -39,15 +41,17 @@ export class StandbyFeedbackWait {
    * it again after the responses in flight, or after the promise, which never rejects.
    */
   beforeRequest(request: ClientRequest): Promise<void> | 'blocked' | null {
-    if (getVacuum(request) === undefined) return null;
+    const vacuum = getVacuum(request);
+    if (vacuum === undefined) return null;
     const { context, state, inFlight } = this.#components;
     const monitor = context.positions.primaryProber?.monitor;
     if (request === this.command || state.transaction !== null || monitor === undefined) return null;
     if (inFlight.size > 0) return 'blocked';
-    const settled = this.#settledHorizon;
-    if (settled !== null && BATCH_PROGRAMS.has(state.settings.current.values.get('application_name'))) return null;
     this.command = request;
-    this.#settledHorizon = waitForFeedback(monitor, settled).catch(() => null);
+    const nowMs = performance.now();
+    if (!vacuum.rewrites && state.lastWriteAtMs < Math.max(this.#lastWaitAtMs, nowMs - MAX_WAIT_MS)) return null;
+    this.#lastWaitAtMs = nowMs;
+    this.#settledHorizon = waitForFeedback(monitor, this.#settledHorizon).catch(() => null);
     return this.#settledHorizon.then(() => undefined);
   }
 
@@ -58,7 +62,7 @@ export class StandbyFeedbackWait {
     this.command = null;
     const monitor = this.#components.context.positions.primaryProber?.monitor;
     const ownXids = getVacuum(command)?.xidsPerTable ?? 0;
-    if (monitor === undefined || ownXids === 0) return;
+    if (monitor === undefined || ownXids === 0 || this.#settledHorizon === null) return;
     this.#settledHorizon = Promise.all([this.#settledHorizon, readHorizon(monitor)]).then(
       ([before, after]) => (before !== null && Math.abs(after - before) <= ownXids ? after : null),
       () => null,

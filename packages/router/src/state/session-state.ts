@@ -6,6 +6,7 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
+import { performance } from 'node:perf_hooks';
 import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
@@ -38,7 +39,7 @@ import {
 } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
-import { bindSettingNames } from '../requests/description/statements.ts';
+import { bindSettingNames, isOnlyMaintenance } from '../requests/description/statements.ts';
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { findPinCountChange, getAppliedSessionEffects } from './applied-effects.ts';
@@ -96,6 +97,8 @@ class State {
   lastRoute: LastRoute | null = null;
   /** True if the last request that a server ran went to the primary. */
   hasJustUsedPrimary = false;
+  /** When the session may last have committed a change of rows (monotonic clock). */
+  lastWriteAtMs: number = Number.NEGATIVE_INFINITY;
 
   /**
    * Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start
@@ -403,6 +406,8 @@ class State {
     const committed =
       (this.transactionHasWritten || this.#mayHaveWrittenUndetected) &&
       (status === 'I' || hasCommit || inFlight.hasCommitTag);
+    if (committed && (request.runsUnknownSql || !request.statements.every(isOnlyMaintenance)))
+      this.lastWriteAtMs = performance.now();
     // A request that failed may not have reached its COMMIT, and the client can still roll back to a savepoint.
     if (inFlight.failed && status !== 'I') return committed;
     // Statements after the COMMIT may have written in the next transaction.

@@ -274,7 +274,7 @@ test.each([
   await held;
 });
 
-test("G11: VACUUM waits for the feedback on another session's write, but not on its own last run", async () => {
+test("G11: VACUUM FULL waits for the feedback on another session's write, but not on its own last run", async () => {
   const proxy = await startExtraProxy(fixture, {});
   const cleaner = await connectClient(proxy);
   await sql(fixture.primary, 'ALTER SYSTEM SET autovacuum = off');
@@ -289,4 +289,22 @@ test("G11: VACUUM waits for the feedback on another session's write, but not on 
   onTestFinished(() => queries.mockRestore());
   for (const text of ['VACUUM FULL log', 'VACUUM ANALYZE t', 'VACUUM log']) await cleaner.query(text);
   expect(queries.mock.calls.filter(([text]) => text.includes('backend_xmin'))).toEqual([]);
+});
+
+test("G11: a plain VACUUM waits only for its own session's writes", async () => {
+  const cleaner = await connectClient(await startExtraProxy(fixture, {}));
+  await sql(fixture.primary, 'CREATE TABLE queue (i int); CREATE MATERIALIZED VIEW summary AS SELECT 1');
+  const queries = vi.spyOn(WalPositionMonitor.prototype, 'query');
+  onTestFinished(() => queries.mockRestore());
+  const waits = async (...texts: string[]): Promise<boolean> => {
+    await sql(fixture.primary, INSERT);
+    queries.mockClear();
+    for (const text of texts) await cleaner.query(text);
+    return queries.mock.calls.some(([text]) => text.includes('backend_xmin'));
+  };
+  expect(await waits('VACUUM queue')).toBe(false);
+  expect(await waits('BEGIN', 'INSERT INTO queue VALUES (1)', 'COMMIT', 'VACUUM ANALYZE queue')).toBe(true);
+  expect(await waits('ANALYZE t', 'REINDEX TABLE t', 'VACUUM (FREEZE) queue')).toBe(false);
+  expect(await waits('REFRESH MATERIALIZED VIEW summary', 'VACUUM summary')).toBe(true);
+  expect(await waits("SET application_name = 'vacuumdb'", 'VACUUM FULL queue')).toBe(true);
 });

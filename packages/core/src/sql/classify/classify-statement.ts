@@ -648,11 +648,13 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
       const steps = getListField(fields, type === 'VacuumStmt' ? 'options' : 'params')
         .map(option => isRecord(option) && getRecordField(option, 'DefElem')?.['defname'])
         .filter(name => name === 'full' || name === 'analyze');
-      return { ...maintenance, vacuum: { xidsPerTable: steps.length + (type === 'VacuumStmt' ? 0 : 1) } };
+      const rewrites = type !== 'VacuumStmt' || steps.includes('full');
+      return { ...maintenance, vacuum: { rewrites, xidsPerTable: steps.length + (type === 'VacuumStmt' ? 0 : 1) } };
     }
+    case 'RefreshMatViewStmt':
+      return { kind: 'utility', reason: reason('maintenance'), writesRows: true };
     case 'ReindexStmt':
     case 'CheckPointStmt':
-    case 'RefreshMatViewStmt':
     case 'AlterSystemStmt':
       return { kind: 'utility', reason: reason('maintenance') };
     default: {

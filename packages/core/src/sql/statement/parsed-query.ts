@@ -133,7 +133,9 @@ export type Statement =
       readonly kind: 'utility';
       readonly reason: ClassificationReason;
       /** Set for VACUUM, CLUSTER and REPACK. A rewrite and an ANALYZE each take a transaction ID for each table. */
-      readonly vacuum?: { readonly xidsPerTable: number };
+      readonly vacuum?: { readonly rewrites: boolean; readonly xidsPerTable: number };
+      /** Set for the one maintenance command that changes a table's content, REFRESH MATERIALIZED VIEW. */
+      readonly writesRows?: true;
     }
   | {
       readonly kind: 'copy';

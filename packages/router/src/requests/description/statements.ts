@@ -18,6 +18,10 @@ const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 
 export const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
   (kind === 'write' && DML_REASONS.has(reason.code)) || kind === 'read';
 
+/** Returns true for commands such as VACUUM, ANALYZE and REINDEX, which leave the rows of users' tables as they are. */
+export const isOnlyMaintenance = (statement: Statement): boolean =>
+  statement.kind === 'utility' && statement.reason.code === 'maintenance' && !statement.writesRows;
+
 /** Returns false for COMMIT, and for the commands that may commit by themselves, such as CALL, VACUUM and some DDL. */
 export const commitsOnlyAtSync = (statement: Statement): boolean =>
   statement.kind === 'transaction'
