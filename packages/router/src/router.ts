@@ -17,6 +17,7 @@ import { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 import { SharedProbes } from './freshness/shared-probes.ts';
 import { SpeculativeReads } from './freshness/speculative-reads.ts';
 import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
+import { GarbageCollector } from './frontend/garbage-collector.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { RouterPeerMessage, SessionContext } from './frontend/session-context.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
@@ -165,6 +166,7 @@ export class Router {
       sharedReads: new SharedReads(),
       parameterStatusCache: new ParameterStatusCache(),
       snapshotHolders: new SnapshotHolders(),
+      garbageCollector: new GarbageCollector(),
       adminTables: tables,
       signalClient,
     };

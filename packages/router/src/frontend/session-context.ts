@@ -24,6 +24,7 @@ import type { PrimaryDrain } from '../topology/primary-drain.ts';
 import type { ReplayGate } from '../topology/replay-gate.ts';
 import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
+import type { GarbageCollector } from './garbage-collector.ts';
 import type { ParameterStatusCache } from './parameter-status.ts';
 
 /**
@@ -89,6 +90,7 @@ export interface SessionContext {
   readonly lanes: MultiplexedLaneManager;
   readonly sharedReads: SharedReads;
   readonly parameterStatusCache: ParameterStatusCache;
+  readonly garbageCollector: GarbageCollector;
   readonly snapshotHolders: SnapshotHolders;
   /** The routers of the other workers. */
   readonly peers: { broadcast(message: RouterPeerMessage): void };

@@ -230,6 +230,19 @@ export function freeSentMessagesOfOversizedBatch(request: RequestContent, maxByt
   return freed;
 }
 
+/** A session need not free the bytes of finished requests up to this size. */
+export const MAX_IDLE_REQUEST_BYTES: number = 16 * 1024;
+
+/**
+ * Returns a finished request in a form that is cheap to keep. It can be classified again, but not sent. A function call
+ * stays whole, because only its message names the function.
+ */
+export function withoutLargeMessages(request: ClientRequest): ClientRequest {
+  if (request.bytes <= MAX_IDLE_REQUEST_BYTES || request.kind === 'function') return request;
+  const settingNames = { names: getSettingNames(request), messageCount: 0 };
+  return { ...request, messages: EMPTY_LIST, isTruncated: true, settingNames };
+}
+
 /** Completes the request, as the `last` or only part of what the client sent, or as an earlier `part`. */
 export function endRequest(request: RequestContent, as: 'part' | 'last'): ClientRequest {
   request.description = null;

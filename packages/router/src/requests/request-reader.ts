@@ -45,6 +45,7 @@ import {
   createRequest,
   endRequest,
   isDeallocateAllEffect,
+  MAX_IDLE_REQUEST_BYTES,
   markRunsUnknownSql,
   onlyPreparesStatements,
 } from './client-request.ts';
@@ -158,6 +159,11 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     this.#limits = limits;
   }
 
+  /** The size of the client's prepared statements. */
+  get statementBytes(): number {
+    return this.#statementNames.totalBytes;
+  }
+
   get isScanning(): boolean {
     return this.#longText !== null;
   }
@@ -178,6 +184,20 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
     return this.hasDeferredMessages && this.#isUnblocked();
+  }
+
+  /**
+   * Drops the references to the requests that the receiver got, which must all have ended. Returns false, and does
+   * nothing, if the client is in the middle of another.
+   */
+  forgetRequests(isInTransaction: boolean): boolean {
+    if (this.hasDeferredMessages || (this.#state !== 'idle' && this.#state !== 'query-copy')) return false;
+    if (this.#request?.hasNextPart) return false;
+    this.#state = 'idle';
+    this.#request = null;
+    this.#statementNames.confirmPending(null);
+    if (!isInTransaction) this.#portals.removeLarge(MAX_IDLE_REQUEST_BYTES);
+    return true;
   }
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */

@@ -64,6 +64,11 @@ export class PreparedStatementNames {
     return this.#namedBytes;
   }
 
+  /** Like `namedBytes`, with the unnamed statement. */
+  get totalBytes(): number {
+    return this.#namedBytes + sizeOf('', this.get(''));
+  }
+
   /** Number of named statements. A removed statement counts until its removal is confirmed. */
   get namedCount(): number {
     return this.#bindings.size - (this.#bindings.has('') ? 1 : 0);
@@ -175,6 +180,12 @@ export class PortalNames {
     }
     this.#named.set(name, statement);
     this.#namedBytes += sizeOf(name, statement);
+  }
+
+  /** Forgets the portals of statements above `maxBytes`. */
+  removeLarge(maxBytes: number): void {
+    if (sizeOf('', this.#unnamed) > maxBytes) this.#unnamed = null;
+    for (const [name, statement] of this.#named) if (sizeOf(name, statement) > maxBytes) this.#remove(name);
   }
 
   #remove(name: string): void {

@@ -9,7 +9,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ConnectionLoss } from '../recovery/connection-loss.ts';
-import { type ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, withoutLargeMessages } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { auditCustomSettings, auditEverything, queryPins, readBackSettings } from './read-back.ts';
@@ -74,7 +74,8 @@ export class SessionAuditor {
     if (server === 'replica') this.#replicaNeedsAudit = true;
     else if (this.#changedByCode !== 'anything')
       this.#changedByCode = sideEffects === 'settings' ? 'custom-settings' : 'anything';
-    if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
+    if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS)
+      this.#unauditedRequests.push(withoutLargeMessages(request));
   }
 
   /** Call this when a transaction has ended, but its connection is still in use and cannot be audited yet. */

@@ -144,6 +144,13 @@ export class RequestDispatcher {
     return request !== null;
   }
 
+  /** Call this only when all requests have ended. */
+  forgetRequests(): void {
+    this.#searchPath.forgetRequest();
+    this.#writePredictor.forgetMessages();
+    this.#reads.takeKeptPlan(null);
+  }
+
   end(): void {
     this.#multiplexedReader.abandon();
     this.#sharedReader.abandon();

@@ -75,9 +75,9 @@ export class ReadDispatcher {
   /**
    * Returns the request's plan if it has only waited for a fresh replica, and nothing that the plan depends on has
    * changed. Its session has no connection and no other request in flight, so only the events below can affect it.
-   * Call this after the session has followed its login's defaults.
+   * Call this after the session has followed its login's defaults. Null only discards the plan.
    */
-  takeKeptPlan(request: ClientRequest): RequestPlan | null {
+  takeKeptPlan(request: ClientRequest | null): RequestPlan | null {
     const plan = this.#keptPlan;
     if (plan === null) return null;
     this.#keptPlan = null;

@@ -13,6 +13,7 @@ import { internalError, protocolViolationError, RouterFailure } from '../errors.
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
+import { MIN_GARBAGE_BYTES } from '../frontend/garbage-collector.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
 import { SessionReadCounter } from '../frontend/read-counter.ts';
@@ -26,7 +27,12 @@ import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
-import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
+import {
+  type ClientMessage,
+  type ClientRequest,
+  MAX_IDLE_REQUEST_BYTES,
+  retainCopyDataForReplay,
+} from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
 import { mayUseTransactionTime } from '../requests/description/transaction-time.ts';
@@ -82,6 +88,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #isProcessingQueue = false;
   #ended = false;
   #requestCount = 0;
+  /** The size of the input since the last {@link #freeFinishedRequests}. */
+  #receivedBytes = 0;
+  /** The size of the prepared statements at that time. */
+  #statementBytes = 0;
 
   constructor({ context, socket, user, settings, routerSettings, token, onEnd }: SessionOptions) {
     const { options, databases } = context;
@@ -191,6 +201,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** Processes a chunk from the client, or else the deferred messages, and flushes the output in both directions. */
   readonly #processInput = (chunk: Buffer | null): void => {
     if (this.#ended) return;
+    this.#receivedBytes += chunk?.length ?? 0;
     try {
       if (chunk === null) this.#reader.resume();
       else this.#scanner.push(chunk);
@@ -321,7 +332,22 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
     if (backends.replica !== null && inFlight.size === 0 && !this.#waiter.isWaiting)
       context.connections.onIdle(backends.replica);
+    if (this.#receivedBytes > MAX_IDLE_REQUEST_BYTES) this.#freeFinishedRequests();
     this.#updateBackpressure();
+  }
+
+  /** Several components refer to a request until the next one, which an idle client may never send. */
+  #freeFinishedRequests(): void {
+    const { context, state, queue } = this.#components;
+    if (queue.size > 0 || this.#dispatcher.hasRequestInFlight || !this.#scanner.atBoundary) return;
+    if (!this.#reader.forgetRequests(state.status !== 'I')) return;
+    this.#dispatcher.forgetRequests();
+    context.garbageCollector.recordFreed(this.#receivedBytes);
+    context.garbageCollector.recordFreed(this.#statementBytes - this.#reader.statementBytes);
+    this.#statementBytes = this.#reader.statementBytes;
+    // Even a small request can end a large statement or portal.
+    const mustRunAgain = state.status !== 'I' || this.#statementBytes >= MIN_GARBAGE_BYTES;
+    this.#receivedBytes = mustRunAgain ? MAX_IDLE_REQUEST_BYTES : 0;
   }
 
   resume(): void {
@@ -485,6 +511,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#waiter.cancel();
     this.#reader.cancelScan();
     this.#dispatcher.end();
+    this.#components.context.garbageCollector.recordFreed(this.#receivedBytes + this.#statementBytes);
     this.#components.snapshots.release();
     this.#components.earlyBegin.end();
     // A server lets a commit finish after its client has gone. Any other work is of no use now.

@@ -18,4 +18,10 @@ export class SearchPathTracker {
       this.#mayHaveChanged ||= describeRequest(previous).mayChangeSearchPath;
     return this.#mayHaveChanged || pins.preventsBackendReuse ? null : settings.searchPath;
   }
+
+  /** Call this only when the last request has ended. */
+  forgetRequest(): void {
+    if (this.#previous !== null) this.#mayHaveChanged ||= describeRequest(this.#previous).mayChangeSearchPath;
+    this.#previous = null;
+  }
 }

@@ -3,7 +3,7 @@
 // that.
 
 import { type StatementCacheEntry } from '@understudy/core/sql';
-import { type ClientRequest } from '../../requests/client-request.ts';
+import { type ClientRequest, withoutLargeMessages } from '../../requests/client-request.ts';
 import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';
 
@@ -46,6 +46,12 @@ export class WritePredictor {
       this.#setup.texts[0]!.runStats.precedesWriteScore = 0;
     this.#read = isPlainRead && isLeading ? request : null;
     this.#setup = null;
+  }
+
+  /** Call this only when all requests have ended. */
+  forgetMessages(): void {
+    this.#read &&= withoutLargeMessages(this.#read);
+    this.#setup &&= withoutLargeMessages(this.#setup);
   }
 }
 

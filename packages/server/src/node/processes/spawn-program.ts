@@ -9,8 +9,9 @@ import { buildChildEnvironment } from './environment.ts';
 /**
  * These reduce a worker's peak memory (`npm run check -- memory`). Node.js 24 would take 500 MB to optimize the
  * parser's WebAssembly, and on a large machine V8 lets a heap grow to several times its live size.
+ * The router starts a collection itself after large requests.
  */
-const PROXY_V8_FLAGS = ['--liftoff-only', '--max-semi-space-size=8', '--heap-growing-percent=15'];
+const PROXY_V8_FLAGS = ['--liftoff-only', '--max-semi-space-size=8', '--heap-growing-percent=15', '--expose-gc'];
 
 /** The children that were spawned in advance and that `spawnProgram` has not returned yet, with their programs. */
 const spares = new Map<ChildProcess, string>();
