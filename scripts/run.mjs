@@ -44,7 +44,10 @@ const PROGRAMS = {
     ],
     links: ['test/machines/links.ts', 'one link at a time drops its packets, beside lock holders and listeners'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
-    memory: ['scripts/test-memory.mjs', "a proxy's peak memory under 100,000 different statements, on each Node.js"],
+    memory: [
+      'scripts/test-memory.mjs',
+      "a proxy's peak memory under many statements and large uploads, on each Node.js",
+    ],
     mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
     migrations: ['test/migrations/main.ts', 'random migrations under readers, reports and exports'],
     node: ['scripts/test-node.mjs', '`npm test` on other versions of Node.js'],

@@ -20,6 +20,7 @@ import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { GarbageCollector } from './frontend/garbage-collector.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { RouterPeerMessage, SessionContext } from './frontend/session-context.ts';
+import { UploadGate } from './frontend/upload-gate.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
 import { SharedReads } from './lanes/shared-reads.ts';
 import type { RouterOptions } from './options.ts';
@@ -167,6 +168,7 @@ export class Router {
       parameterStatusCache: new ParameterStatusCache(),
       snapshotHolders: new SnapshotHolders(),
       garbageCollector: new GarbageCollector(),
+      uploads: new UploadGate(),
       adminTables: tables,
       signalClient,
     };

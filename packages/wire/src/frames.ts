@@ -10,6 +10,12 @@ export const FRAME_HEADER_BYTES = 5;
 /** PostgreSQL's limit on the size of a message (MaxAllocSize, src/include/utils/memutils.h). */
 export const MAX_FRAME_BYTES = 0x3fffffff;
 
+/**
+ * Once this much of a frame has arrived, the frame gets its buffer. Joining all chunks at the end would take twice the
+ * memory, and a header alone must not cause a large allocation.
+ */
+const MAX_UNJOINED_BYTES = 2 * 1024 * 1024;
+
 /** Thrown for bytes that violate the protocol. The connection that sent them must be closed. */
 export class ProtocolError extends Error {
   override readonly name = 'ProtocolError';
@@ -66,6 +72,8 @@ export class FrameScanner {
   /** The chunks of an incomplete frame, and their total size. */
   #pending: Buffer[] = [];
   #pendingBytes = 0;
+  /** Replaces `#pending` for a large frame. */
+  #assembly: Buffer | null = null;
   /** Full size of the incomplete frame, or 0 while its header is incomplete. */
   #pendingFrameBytes = 0;
   /** Remaining bytes and type of the frame that is being streamed. The type is null if the frame is being discarded. */
@@ -80,6 +88,16 @@ export class FrameScanner {
   /** True between frames, when no partial frame is buffered. */
   get atBoundary(): boolean {
     return this.#pendingBytes === 0 && this.#streamBytesLeft === 0;
+  }
+
+  /** The full size of the frame that is being reassembled, or 0. */
+  get pendingFrameBytes(): number {
+    return this.#pendingFrameBytes;
+  }
+
+  /** The number of bytes that this frame still lacks. */
+  get missingBytes(): number {
+    return Math.max(0, this.#pendingFrameBytes - this.#pendingBytes);
   }
 
   push(chunk: Buffer): void {
@@ -140,7 +158,13 @@ export class FrameScanner {
   }
 
   #addPending(part: Buffer): void {
-    this.#pending.push(part);
+    if (this.#assembly === null && this.#pendingBytes >= MAX_UNJOINED_BYTES) {
+      this.#assembly = Buffer.allocUnsafeSlow(this.#pendingFrameBytes);
+      let at = 0;
+      for (const each of this.#pending.splice(0)) at += each.copy(this.#assembly, at);
+    }
+    if (this.#assembly === null) this.#pending.push(part);
+    else part.copy(this.#assembly, this.#pendingBytes);
     this.#pendingBytes += part.length;
   }
 
@@ -177,7 +201,9 @@ export class FrameScanner {
 
   #takePending(): Buffer {
     const joined =
-      this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes);
+      this.#assembly ??
+      (this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes));
+    this.#assembly = null;
     this.#pending = [];
     this.#pendingBytes = 0;
     return joined;

@@ -5,6 +5,7 @@ export * from './address.ts';
 export * from './budget/allocate.ts';
 export * from './budget/sequence-hold.ts';
 export * from './budget/shares.ts';
+export * from './budget/uploads.ts';
 export * from './budget/waits.ts';
 export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from './build-topology.ts';
 export * from './checkout/decide-checkout.ts';

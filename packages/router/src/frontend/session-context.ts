@@ -26,6 +26,7 @@ import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { GarbageCollector } from './garbage-collector.ts';
 import type { ParameterStatusCache } from './parameter-status.ts';
+import type { UploadGate } from './upload-gate.ts';
 
 /**
  * Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session.
@@ -91,6 +92,7 @@ export interface SessionContext {
   readonly sharedReads: SharedReads;
   readonly parameterStatusCache: ParameterStatusCache;
   readonly garbageCollector: GarbageCollector;
+  readonly uploads: UploadGate;
   readonly snapshotHolders: SnapshotHolders;
   /** The routers of the other workers. */
   readonly peers: { broadcast(message: RouterPeerMessage): void };

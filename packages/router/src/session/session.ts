@@ -3,7 +3,7 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { describeRouteReason, recordDuration } from '@understudy/core/routing';
+import { describeRouteReason, MIN_UPLOAD_BYTES, recordDuration } from '@understudy/core/routing';
 import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -24,6 +24,7 @@ import type { AllComponents, SessionLoop } from '../frontend/session-components.
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
+import type { UploadingClient } from '../frontend/upload-gate.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
@@ -70,7 +71,7 @@ export interface SessionOptions {
  * only on the connection that is running the previous request. Every event that may unblock the queue calls {@link
  * processQueue}, which decides from the current state.
  */
-export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts {
+export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, UploadingClient {
   readonly #socket: Socket;
   readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
@@ -82,6 +83,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #releaser: ConnectionReleaser;
   readonly #onEnd: () => void;
   #isPaused = false;
+  #isUploadWaiting = false;
   /** The client waits for its first ReadyForQuery, so it is not idle. */
   #isStarting = true;
   readonly #token: string | null;
@@ -204,6 +206,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#receivedBytes += chunk?.length ?? 0;
     try {
       if (chunk === null) this.#reader.resume();
+      else if (this.#receivedBytes > MAX_IDLE_REQUEST_BYTES) this.#scanLargeInput(chunk);
       else this.#scanner.push(chunk);
       if (this.#components.queue.last?.complete === false) this.processQueue();
     } catch (error) {
@@ -213,6 +216,16 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.flushClient();
     this.#updateBackpressure();
   };
+
+  #scanLargeInput(chunk: Buffer): void {
+    const { uploads } = this.#components.context;
+    const { pendingFrameBytes, missingBytes } = this.#scanner;
+    if (pendingFrameBytes > MIN_UPLOAD_BYTES) {
+      if (chunk.length < missingBytes) uploads.onPart(this, chunk.length, pendingFrameBytes);
+      else uploads.onArrival(this);
+    }
+    this.#scanner.push(chunk);
+  }
 
   /**
    * Ends this session with a protocol violation or an internal error. The error is not rethrown, so that a bug in the
@@ -342,6 +355,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (queue.size > 0 || this.#dispatcher.hasRequestInFlight || !this.#scanner.atBoundary) return;
     if (!this.#reader.forgetRequests(state.status !== 'I')) return;
     this.#dispatcher.forgetRequests();
+    context.uploads.release(this);
     context.garbageCollector.recordFreed(this.#receivedBytes);
     context.garbageCollector.recordFreed(this.#statementBytes - this.#reader.statementBytes);
     this.#statementBytes = this.#reader.statementBytes;
@@ -449,6 +463,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   get activity(): ClientActivity {
     const { state, queue } = this.#components;
+    if (this.#isUploadWaiting) return 'active';
     if (this.#isStarting || this.#reader.isScanning || queue.size > 0 || this.#dispatcher.hasRequestInFlight)
       return 'active';
     return state.status === 'I' ? 'idle' : 'in-transaction';
@@ -537,6 +552,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
     this.#components.backends.end(this.#components.state, this.#outcomeHandler.auditor.runningAudit);
     this.#components.context.replayGate.leave(this.#components.state);
+    this.#components.context.uploads.release(this);
     this.#onEnd();
   }
 
@@ -549,18 +565,32 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#components.backends.forEach(connection => connection.socket.pause());
   }
 
+  get mayHoldLocks(): boolean {
+    return this.#components.backends.primary !== null;
+  }
+
+  get isScanning(): boolean {
+    return this.#reader.isScanning;
+  }
+
+  setUploadWaiting(isWaiting: boolean): void {
+    this.#isUploadWaiting = isWaiting;
+    this.#updateBackpressure();
+  }
+
   #onClientDrained(): void {
     this.#components.backends.forEach(connection => connection.socket.resume());
     this.resume();
   }
 
   /**
-   * Pauses reading from the client while its queue is full, the request reader has deferred messages, or a backend has
-   * backpressure. Resumes reading otherwise.
+   * Pauses reading from the client while its queue is full, the request reader has deferred messages, its upload waits,
+   * or a backend has backpressure. Resumes reading otherwise.
    */
   #updateBackpressure(): void {
     const { context, queue, inFlight } = this.#components;
     const shouldPause =
+      this.#isUploadWaiting ||
       queue.bytes > context.options.maxQueuedBytes ||
       this.#reader.hasDeferredMessages ||
       inFlight.last?.connection.needsDrain === true;

@@ -1,11 +1,13 @@
 // The memory that large requests take in the router.
 
+import { createHash, randomBytes } from 'node:crypto';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import { type ProxyFixture, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
 const { encodeQuery: query, encodeParse, encodeBind, encodeExecute, SYNC } = frontend;
@@ -83,4 +85,20 @@ test('G10: a large unnamed statement can run again', async () => {
   const client = await login();
   await run(client, extended(`SELECT length('${FILE}')`, []));
   await run(client, Buffer.concat([encodeBind('', ''), encodeExecute(), SYNC]));
+});
+
+test('G11: an upload passes a stalled one, and one that waits for its lock', async () => {
+  const [holder, blocked, stalled] = [await login(), await login(), await login()];
+  const file = randomBytes(17_000_000).toString('hex');
+  const digest = createHash('md5').update(file).digest('hex');
+  const upload = extended('INSERT INTO locked SELECT md5($1::text)', [file]);
+  await run(holder, query(`CREATE TABLE locked (digest text CHECK (digest = '${digest}'))`));
+  await run(holder, query('BEGIN; LOCK locked'));
+  await new Promise(resolve => stalled.socket.write(upload.subarray(0, -100), resolve));
+  const done = run(blocked, upload);
+  const waiters = 'SELECT FROM pg_locks WHERE NOT granted';
+  await until('the upload waits for the lock', async () => (await sql(fixture.primary, waiters)).length > 0);
+  await run(holder, upload);
+  await run(holder, query('COMMIT'));
+  await Promise.all([done, run(stalled, upload.subarray(-100))]);
 });
