@@ -15,6 +15,7 @@ const SECTIONS = {
   idle: 'An idle cluster',
   startup: 'Starting a cluster',
   upgrade: 'Major upgrade',
+  import: 'The cutover of an import',
 } as const;
 
 export type Section = keyof typeof SECTIONS;
