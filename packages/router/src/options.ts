@@ -40,7 +40,7 @@ export interface RouterOptions extends RouterSettings {
   readonly maxBatchBytes: number;
   /** A larger batch or COPY is not kept in memory once it has been sent, and so cannot be replayed. */
   readonly maxRetainedBytes: number;
-  /** The longest SQL text that is analyzed. A request with a longer one is unknown. */
+  /** The longest SQL text that is parsed. A longer one is unknown, unless it is a single query or DML statement. */
   readonly maxAnalyzedBytes: number;
 }
 

@@ -15,6 +15,8 @@ export type BackendPinReason =
   | 'cursors with hold'
   | 'statements prepared with SQL'
   | 'settings that cannot be known'
+  | 'effects of SQL that is too long to analyze'
+  | 'effects of SQL that the router cannot parse'
   | 'a random seed'
   | 'loaded libraries'
   | 'state of an extension'

@@ -520,16 +520,16 @@ primary insert write | /* understudy:primary */ insert into t values (1)
 
 # Not understood
 primary unparsable unknown | selec 1
-primary unparsable unknown | select 'unterminated
-primary unparsable unknown | select "unterminated
-primary unparsable unknown | select $$unterminated
+primary unparsable write | select 'unterminated
+primary unparsable write | select "unterminated
+primary unparsable write | select $$unterminated
 primary unparsable unknown | select 1 /* unterminated
-primary unparsable unknown | select E'unterminated\'
-primary unparsable unknown | select (1
-primary unparsable unknown | select 1 limit
+primary unparsable write | select E'unterminated\'
+primary unparsable write | select (1
+primary unparsable write | select 1 limit
 primary unparsable unknown | wait for lsn '0/1'
 primary unparsable unknown | )
-primary unparsable unknown | select 'a' 'b'
+primary unparsable write | select 'a' 'b'
 primary unparsable unknown | select 1; selec 2
 primary unparsable unknown | begin read sometimes
 `;

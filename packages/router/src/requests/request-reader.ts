@@ -5,7 +5,6 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { routeReason } from '@understudy/core/routing';
 import {
   type AnalyzedText,
-  Fingerprinter,
   findScriptResets,
   getSoleTransactionControl,
   isEndOfTransaction,
@@ -451,12 +450,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   *#scanInSteps(sql: Buffer): Generator<void, LongTextScan> {
-    if (sql.length <= this.#limits.maxAnalyzedBytes) {
-      const fingerprinter = new Fingerprinter();
-      fingerprinter.begin(sql, 0, sql.length);
-      while (!fingerprinter.advance(SCAN_STEP_BYTES)) yield;
-      if (!fingerprinter.tooLong) return { analyze: () => this.#classifier.analyzeScanned(fingerprinter) };
-    }
+    const analyze = yield* this.#classifier.analyzeInSteps(sql, SCAN_STEP_BYTES, this.#limits.maxAnalyzedBytes);
+    if (analyze !== null) return { analyze };
     const resets = yield* findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES, effect =>
       this.#receiver.countStartupResets(effect),
     );

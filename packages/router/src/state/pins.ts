@@ -40,6 +40,8 @@ const PERMANENT_PINS: ReadonlySet<BackendPinReason> = new Set([
 const PINS_VISIBLE_TO_READS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([
   'temporary objects',
   'settings that cannot be known',
+  'effects of SQL that is too long to analyze',
+  'effects of SQL that the router cannot parse',
   'a random seed',
   'loaded libraries',
   'state of an extension',

@@ -39,7 +39,7 @@ import {
 } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
-import { bindSettingNames, isOnlyMaintenance } from '../requests/description/statements.ts';
+import { bindSettingNames, isOnlyMaintenance, pinForUnknownEffects } from '../requests/description/statements.ts';
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { findPinCountChange, getAppliedSessionEffects } from './applied-effects.ts';
@@ -396,7 +396,7 @@ class State {
       request.messages.some(({ type }) => type === FrontendMessageType.query)
     )
       this.pins.add('settings that cannot be known');
-    if (sideEffects !== 'nothing') this.applySideEffects(sideEffects);
+    if (sideEffects !== 'nothing') this.applySideEffects(sideEffects, request.statements);
     for (const statement of request.statements)
       if (statement.reason.code === 'ddl' && this.#mayChangeTemporaryObjects(request))
         this.pins.requireAudit(['temporary objects']);
@@ -417,9 +417,9 @@ class State {
   }
 
   /** Records that code on the primary may have had these side effects. */
-  applySideEffects(sideEffects: SideEffectLevel): void {
+  applySideEffects(sideEffects: SideEffectLevel, statements: ClientRequest['statements'] = []): void {
     if (sideEffects === 'permanent') this.pins.add('state of an extension');
-    if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
+    if (sideEffects === 'unknown') this.pins.add(pinForUnknownEffects(statements));
     this.pins.requireAudit(sideEffects === 'settings' ? [] : AUDITABLE_PINS);
   }
 

@@ -100,12 +100,53 @@ test.each([
   await client.end();
 });
 
+describe('a text that is too long for the parser', () => {
+  const repeat = (make: (name: string) => string): string[] =>
+    Array.from({ length: 1_200 }, (_, i) => make(`${'c'.repeat(55)}${i}`));
+  const wide = `(SELECT ${repeat(name => `i AS ${name}`)} FROM one) wide`;
+  const migration = repeat(name => `ALTER TABLE lines DROP IF EXISTS ${name}`).join(';');
+
+  test.each<[string, string, string, string[]?]>([
+    ['a SELECT', '', `SELECT FROM ${wide}`],
+    ['an INSERT with a parameter', '', `INSERT INTO lines (v) SELECT $1 FROM ${wide}`, ['x']],
+    ['an UPDATE in a script', '', `BEGIN; UPDATE one SET i = 1 FROM ${wide}; COMMIT`],
+    ['an INSERT of 17 MB', '', `INSERT INTO lines VALUES (left('${'x'.repeat(17 * 2 ** 20)}', 1))`],
+    ['a migration', 'a', `BEGIN; ${migration}; SET app.tenant = 'a'; UPDATE one SET i = 1; COMMIT`],
+    ['a call of a setting helper', 'a', `SELECT put('app.tenant', 'a') FROM ${wide}`],
+  ])('leaves the session on the replicas: %s', async (_, tenant, text, values) => {
+    const client = await connect();
+    await client.query(text, values);
+    await untilOnReplica(client);
+    expect([await read(client), await read(await connect())]).toEqual([`${tenant}@replica`, '@replica']);
+  });
+
+  test('pins the session if it leaves state through a view that the router does not know yet', async () => {
+    const client = await connect();
+    await withLockedCatalog(async () => {
+      await sql(fixture.primary, "CREATE VIEW unseen AS SELECT put('app.' || 'hidden', 'a')");
+      await client.query(`SELECT put FROM unseen, ${wide}`);
+    });
+    await connect();
+    expect(await read(client, 'app.hidden')).toBe('a@primary');
+  });
+});
+
+test('a script with a syntax error in a query runs none of its statements', async () => {
+  const client = await connect();
+  await expect(client.query("BEGIN; SET app.tenant = 'a'; SELECT 1 LIMIT")).rejects.toMatchObject({ code: '42601' });
+  await untilOnReplica(client);
+  expect(await read(client)).toBe('@replica');
+});
+
 test('a text over the limit keeps its backend until DISCARD ALL, and no other client gets that backend', async () => {
   const client = await connect(await startExtraProxy(fixture, { maxAnalyzedBytes: 200 }));
   await client.query("SELECT put('app.tenant', 'a')".padEnd(200));
   await expect(client.query('SELEC'.padEnd(201))).rejects.toMatchObject({ code: '42601' });
   expect(await read(client)).toBe('a@replica');
   const { rows } = await client.query("SELECT put('app.unseen', 'b'), pg_backend_pid() AS pid".padEnd(201));
+  expect((await client.query('SHOW understudy.clients')).rows).toMatchObject([
+    { pinned_by: 'effects of SQL that is too long to analyze' },
+  ]);
   expect(await read(client, 'app.unseen')).toBe('b@primary');
   await client.query('DISCARD ALL');
   await untilOnReplica(client);

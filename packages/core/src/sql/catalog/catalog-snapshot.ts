@@ -289,6 +289,7 @@ export class CatalogSnapshot implements CatalogLookup {
    * of its row type.
    */
   getTypeEffects(name: string): TransitiveEffects {
+    if (this.index.findTypes(name).length === 0 && this.index.relations.named(name).length === 0) return NO_EFFECTS;
     return this.#mergeEffectsOf([NameNode.type + name, NameNode.read + name]);
   }
 

@@ -83,6 +83,7 @@ export function forEachFirstArgument(
   functionNames: readonly string[],
   onCall: (functionName: string, argument: FirstArgument) => void,
 ): void {
+  const names = new Set(functionNames);
   // The tokens from the latest mention of such a function on.
   let call: SqlToken[] = [];
   const finishCall = (): void => {
@@ -91,11 +92,13 @@ export function forEachFirstArgument(
   };
   forEachToken(sql, sql.length, (byteClass, from, to) => {
     // A U&"…" identifier can hide any name behind Unicode escapes.
-    if (byteClass === BYTE_CLASS_DOUBLE_QUOTE && sql[from - 1] === AMPERSAND)
-      for (const name of functionNames) onCall(name, null);
+    if (byteClass === BYTE_CLASS_DOUBLE_QUOTE && sql[from - 1] === AMPERSAND) {
+      for (const name of names) onCall(name, null);
+      names.clear();
+    }
     if (call.length === 0 && byteClass !== BYTE_CLASS_IDENTIFIER && byteClass !== BYTE_CLASS_DOUBLE_QUOTE) return;
     const token = readToken(sql, from, Math.min(to, from + MAX_TOKEN_BYTES));
-    const isMention = token.kind !== 'string' && functionNames.includes(token.text);
+    const isMention = token.kind !== 'string' && names.has(token.text);
     if (isMention || call.length === MAX_CALL_TOKENS) finishCall();
     if (isMention || call.length > 0) call.push(token);
   });

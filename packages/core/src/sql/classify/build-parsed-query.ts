@@ -13,11 +13,11 @@ import type { ClassificationReason, ClassificationReasonCode } from '../statemen
 import { isTransactionModeSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel } from '../statement/side-effects.ts';
 import { unwrapNode } from '../syntax/parse-tree.ts';
-import type { ParseTree } from '../syntax/parser.ts';
 import { takesSnapshot } from '../transaction/modes.ts';
 import {
   type ClassificationContext,
   type ClassifiedStatement,
+  classifyScannedQuery,
   classifyStatement,
   getDoBlockSource,
   isReplicaReadReason,
@@ -25,18 +25,26 @@ import {
 import { collectReferences, type WalkedStatement } from './collect-references.ts';
 import { isBareCall, onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
 import { isKeyLookup } from './key-lookup.ts';
+import type { PartialTree } from './parse-statements.ts';
 import { findReachedObjects, NO_UNLOGGED_DATA } from './reached-objects.ts';
+import { resolveScannedQuery, toMissingName } from './scanned-query.ts';
 import { findTemporaryFunction } from './temporary-function.ts';
 
 /**
  * Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if
  * any statement needs the primary.
  */
-export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
+export function buildParsedQuery(tree: PartialTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
   const walked: WalkedStatement[] = [];
   const classified: ClassifiedStatement[] = [];
-  for (const { stmt: node } of tree.stmts ?? []) {
+  for (const { stmt: node, scanned } of tree.stmts ?? []) {
     if (node === undefined) continue;
+    if (scanned !== undefined) {
+      const references = resolveScannedQuery(scanned, context.facts);
+      walked.push({ node, references, missingName: toMissingName(scanned) });
+      classified.push(classifyScannedQuery(scanned.code, references, context));
+      continue;
+    }
     const references = collectReferences(unwrapNode(node)?.fields);
     const temporaryFunction = findTemporaryFunction(walked.at(-1)?.node, context.facts);
     walked.push({ node, references });
@@ -82,7 +90,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
 }
 
 function findHelperCalls(
-  tree: ParseTree,
+  tree: PartialTree,
   calls: readonly FunctionCall[],
   context: ClassificationContext,
 ): ParsedQuery['helperCalls'] {
@@ -194,6 +202,9 @@ function getCombinedDestination(statements: readonly Statement[]): [QueryDestina
   const first = statements[0];
   if (first === undefined) return ['session', { code: 'empty', detail: '' }];
   if (statements.length === 1) return [getStatementDestination(first), first.reason];
+  // A syntax error in one statement fails the whole text.
+  const rejected = statements.find(({ reason }) => reason.code === 'unparsable');
+  if (rejected !== undefined) return ['primary', rejected.reason];
   for (const statement of statements)
     if (getStatementDestination(statement) === 'primary') return ['primary', statement.reason];
   if (statements.every(statement => getStatementDestination(statement) === 'replica')) return ['replica', first.reason];

@@ -8,6 +8,7 @@ import {
   NO_FUNCTION_OVERRIDES,
 } from '../catalog/database-facts.ts';
 import { mayChangeSearchPath } from '../catalog/search-path.ts';
+import { MAX_FINGERPRINT_BYTES, MAX_SCRIPT_FINGERPRINT_BYTES } from '../fingerprint/buffer.ts';
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { bindStatementData, type StatementData } from '../fingerprint/statement-data.ts';
 import { ALL_TEXT_TRAITS } from '../fingerprint/text-traits.ts';
@@ -20,6 +21,8 @@ import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
 import { buildParsedQuery, buildUnknownQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
+import { type PartialTree, parseStatements, runToEnd } from './parse-statements.ts';
+import { scanQuery } from './scanned-query.ts';
 import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
 
 export interface SqlClassifierOptions {
@@ -74,7 +77,37 @@ export class SqlClassifier {
    */
   analyze(bytes: Uint8Array, start: number = 0, end: number = bytes.length): AnalyzedText {
     fingerprinter.scan(bytes, start, end);
-    return this.analyzeScanned(fingerprinter);
+    return this.#analyzeScanned(fingerprinter);
+  }
+
+  /**
+   * Like {@link analyze}, for a text of any length. Pauses after about `stepBytes` of work. A text of more than
+   * `maxBytes` must be a single query or DML statement. Returns a function that classifies the text with the catalog of
+   * that moment, or null if the text cannot be analyzed.
+   */
+  *analyzeInSteps(sql: Uint8Array, stepBytes: number, maxBytes: number): Generator<void, (() => AnalyzedText) | null> {
+    const analyze = sql.length <= maxBytes ? yield* this.#parseInSteps(sql, stepBytes) : null;
+    if (analyze !== null) return analyze;
+    const query = yield* scanQuery(sql, stepBytes);
+    const analyzeSummary = query && (yield* this.#parseInSteps(query.summary, stepBytes));
+    return analyzeSummary && (() => ({ ...analyzeSummary(), traits: ALL_TEXT_TRAITS }));
+  }
+
+  *#parseInSteps(sql: Uint8Array, stepBytes: number): Generator<void, (() => AnalyzedText) | null> {
+    const scanned = new Fingerprinter(MAX_SCRIPT_FINGERPRINT_BYTES);
+    scanned.begin(sql, 0, sql.length);
+    while (!scanned.advance(stepBytes)) yield;
+    const { bytes, length, tooLong } = scanned;
+    if (tooLong) return null;
+    if (length <= MAX_FINGERPRINT_BYTES || this.#cache.find(bytes, length)?.has(this.#tenant))
+      return () => this.#analyzeScanned(scanned);
+    try {
+      const tree = yield* parseStatements(this.#parser, bytes.subarray(0, length), stepBytes);
+      return typeof tree === 'string' ? null : () => this.#analyzeScanned(scanned, tree);
+    } catch {
+      // The parser may have failed on another client's text, and is then being replaced.
+      return () => this.#analyzeScanned(scanned);
+    }
   }
 
   /** Classifies SQL given as a string. */
@@ -150,15 +183,14 @@ export class SqlClassifier {
     return this.#parser.replacement ?? null;
   }
 
-  /** Like {@link analyze}, for a text that the caller has scanned. */
-  analyzeScanned(scanned: Fingerprinter): AnalyzedText {
+  #analyzeScanned(scanned: Fingerprinter, tree?: PartialTree): AnalyzedText {
     const { bytes, length, data, order, traits, tooLong } = scanned;
     if (tooLong) return this.createUnknown('too-long');
     const entries = this.#cache.find(bytes, length);
     let entry = entries?.get(this.#tenant);
     if (entry === undefined) {
       const fingerprint = entries?.values().next().value?.fingerprint ?? bytes.slice(0, length);
-      const parsed = this.#classify(fingerprint);
+      const parsed = this.#classify(fingerprint, this.#context, tree);
       if (parsed === null) return this.createUnknown('parser-failed');
       this.#cache.store(this.#tenant, (entry = createCacheEntry(fingerprint, parsed, this.#catalogGeneration)));
     } else if (entry.catalogGeneration !== this.#catalogGeneration) this.#reclassify(entry);
@@ -189,26 +221,35 @@ export class SqlClassifier {
   }
 
   /** Parses and classifies a fingerprint. Returns null if the parser fails. */
-  #classify(fingerprint: Uint8Array, context: ClassificationContext = this.#context): ParsedQuery | null {
-    const sql = decodeUtf8(fingerprint, 0, fingerprint.length);
+  #classify(
+    fingerprint: Uint8Array,
+    context: ClassificationContext = this.#context,
+    knownTree?: PartialTree,
+  ): ParsedQuery | null {
+    const sql = decodeUtf8(fingerprint, 0, Math.min(fingerprint.length, MAX_FINGERPRINT_BYTES));
     const hints = parseLeadingHints(sql);
     // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return buildParsedQuery({ stmts: [] }, hints, context);
     try {
-      const tree = this.#cache.getTree(fingerprint, () => this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)));
-      if (tree !== null) return buildParsedQuery(tree, hints, context);
+      const whole =
+        fingerprint.length > MAX_FINGERPRINT_BYTES
+          ? knownTree
+          : this.#cache.getTree(fingerprint, () => this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)));
+      const tree = whole ?? runToEnd(parseStatements(this.#parser, fingerprint, Infinity));
+      // The primary reports a syntax error, unless its version of the grammar accepts the text.
+      return typeof tree === 'string' ? buildUnknownQuery(tree, hints) : buildParsedQuery(tree, hints, context);
     } catch {
       return null;
     }
-    // The primary reports the syntax error, unless its version of the grammar accepts the text.
-    return buildUnknownQuery('unparsable', hints);
   }
 }
 
 /** Returns false if {@link SqlClassifier.forSearchPath} gives this entry for every path. */
 export const mayDependOnSearchPath = ({ parsed, fingerprint, general }: StatementCacheEntry): boolean =>
   general !== null ||
-  (fingerprint.length > 0 && (parsed.sideEffects !== 'nothing' || parsed.reason.code.endsWith('-leads')));
+  (fingerprint.length > 0 &&
+    fingerprint.length <= MAX_FINGERPRINT_BYTES &&
+    (parsed.sideEffects !== 'nothing' || parsed.reason.code.endsWith('-leads')));
 
 /** Adapts a classification from an older catalog, so that it is safe whatever the statement's names now refer to. */
 function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {

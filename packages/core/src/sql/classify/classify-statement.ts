@@ -399,6 +399,19 @@ function classifyWrite(
   };
 }
 
+/**
+ * Classifies a query that is known only by its names (scanned-query.ts). It may write, and it may use a relation that
+ * the catalog lacks, so its backend is always audited.
+ */
+export function classifyScannedQuery(
+  code: ClassificationReasonCode,
+  references: StatementReferences,
+  context: ClassificationContext,
+): ClassifiedStatement {
+  const write = classifyWrite(code, references, context);
+  return { ...write, sideEffects: maxSideEffectLevel(write.sideEffects, 'state'), mayBeRewritten: true };
+}
+
 interface ClassifiedCalls {
   /** Why the calls need the primary, or null if they can run on a replica. */
   readonly reason: ClassificationReason | null;

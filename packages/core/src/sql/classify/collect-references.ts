@@ -87,6 +87,8 @@ const WRITE_REASON_PRIORITY: readonly ClassificationReasonCode[] = ['select-into
 export interface WalkedStatement {
   readonly node: unknown;
   readonly references: StatementReferences;
+  /** Set for a query that was scanned instead of parsed; see `toMissingName`. */
+  readonly missingName?: string;
 }
 
 /**

@@ -34,12 +34,12 @@ export function findReachedObjects(
   let isUsed = false;
   const reached: (TransitiveEffects | null)[] = [];
   const unknownNames = new Set<string>();
-  for (const { node: statement, references } of statements) {
+  for (const { node: statement, references, missingName } of statements) {
     const node = unwrapNode(statement);
-    if (!node) continue;
-    if (movesRowsIntoUnloggedTable(node.fields)) isUsed = true;
-    if (node.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
-    if (!STATEMENTS_THAT_USE_ROWS.has(node.type)) continue;
+    if (node && movesRowsIntoUnloggedTable(node.fields)) isUsed = true;
+    if (node?.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
+    if (missingName !== undefined) unknownNames.add(missingName);
+    else if (!STATEMENTS_THAT_USE_ROWS.has(node?.type ?? '')) continue;
     const { relations, writtenRelations, cteNames, calls, operators } = references;
     for (const relation of [...relations, ...writtenRelations]) {
       const { schema, name } = relation;
@@ -50,7 +50,8 @@ export function findReachedObjects(
     }
     for (const { schema, name } of calls) {
       const effects = catalog.getFunctionEffects({ schema, name }, references);
-      if (effects === null && getBuiltinCategory(name) === null) unknownNames.add(`${schema ?? ''}.${name}()`);
+      if (effects === null && missingName === undefined && getBuiltinCategory(name) === null)
+        unknownNames.add(`${schema ?? ''}.${name}()`);
       reached.push(effects);
     }
     for (const name of operators.keys()) reached.push(catalog.getOperatorEffects(name, references));

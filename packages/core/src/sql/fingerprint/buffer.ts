@@ -2,16 +2,23 @@
 
 import { decodeUtf8 } from '../syntax/utf8.ts';
 
-/** The maximum fingerprint size in bytes, and therefore the longest text that the parser receives. */
+/** The size in bytes of the longest fingerprint that is parsed as a whole. */
 export const MAX_FINGERPRINT_BYTES = 65_536;
+/** The limit for a fingerprint that is parsed by statement. Other clients wait while it is classified. */
+export const MAX_SCRIPT_FINGERPRINT_BYTES = 1_048_576;
 
-/** Holds the bytes of the current fingerprint. The buffer is reused and grows up to {@link MAX_FINGERPRINT_BYTES}. */
+/** Holds the bytes of the current fingerprint. The buffer is reused and grows up to `maxBytes`. */
 export class FingerprintBuffer {
   /** The fingerprint is `bytes[0..length)`. */
   bytes: Uint8Array = new Uint8Array(1024);
   length = 0;
   /** True if the fingerprint exceeds the size limit. `length` is then 0. */
   tooLong = false;
+  readonly #maxBytes: number;
+
+  constructor(maxBytes: number = MAX_FINGERPRINT_BYTES) {
+    this.#maxBytes = maxBytes;
+  }
 
   /** Returns the fingerprint as a string. */
   text(): string {
@@ -56,7 +63,7 @@ export class FingerprintBuffer {
   }
 
   #grow(): boolean {
-    if (this.bytes.length >= MAX_FINGERPRINT_BYTES) {
+    if (this.bytes.length >= this.#maxBytes) {
       this.tooLong = true;
       return false;
     }

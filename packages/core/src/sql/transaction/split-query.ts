@@ -41,6 +41,8 @@ export function splitTransactionQuery(
   const count = query.statements.length;
   if (count > MAX_STATEMENTS || text.length > MAX_LENGTH || SETTING_DEPENDENT_TEXT.test(text)) return null;
   // Hints and current_query() refer to the whole string.
+  // No part may run if another has a syntax error.
+  if (query.statements.some(({ reason }) => reason.code === 'unparsable' || reason.code === 'too-long')) return null;
   if (query.functions.some(({ name }) => name === 'current_query')) return null;
   if (Object.values(query.hints).some(hint => hint !== null)) return null;
   if (query.statements.slice(0, -1).some(isChained)) return null;

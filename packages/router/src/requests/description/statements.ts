@@ -76,6 +76,15 @@ export function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
   }
 }
 
+/** Returns the pin that follows if these statements have had side effects of the level `unknown`. */
+export function pinForUnknownEffects(statements: readonly Statement[]): BackendPinReason {
+  const unparsed = statements.find(({ kind }) => kind === 'unknown');
+  if (unparsed === undefined) return 'settings that cannot be known';
+  return unparsed.reason.code === 'too-long'
+    ? 'effects of SQL that is too long to analyze'
+    : 'effects of SQL that the router cannot parse';
+}
+
 export const hasNameParameter = (effect: SessionEffect): boolean =>
   effect.kind === 'set-config' && effect.nameParameter !== undefined;
 

@@ -348,7 +348,9 @@ const WRITE_REASONS: ReadonlySet<string> = new Set([
  */
 function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
   const { complete, texts, statements } = request;
-  if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete || statements.length > 1) return false;
+  if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete) return false;
+  if (statements.length > 1 && (request.kind !== 'query' || texts[0]!.parsed.reason.code !== 'unparsable'))
+    return false;
   if (request.runsUnknownSql) return texts.length === 0 && describeRequest(request).onlyFetchesFromPortals;
   return texts.every(({ parsed: { reason, mayBeRewritten } }) => {
     // The cached catalog omits some system objects that do exist.
