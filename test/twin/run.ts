@@ -15,7 +15,7 @@ import {
   type Scenario,
   type Step,
 } from './scenario.ts';
-import type { TwinServers } from './servers.ts';
+import { BYSTANDER_ROLE, type TwinServers } from './servers.ts';
 import { type TwinEndpoint, WireClient } from './wire-client.ts';
 
 export interface TwinRunResult {
@@ -52,6 +52,13 @@ const PRIMARY_STATE_SQL = [
   `begin; ${SETTINGS_SQL}; select pg_listening_channels(); select name from pg_cursors;
   select name from pg_prepared_statements where from_sql; select relname from pg_class where relnamespace = pg_my_temp_schema();
   select objid from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()`,
+];
+
+const NORMAL_TIMEOUT_MS = 10_000;
+/** The fingerprint of the last query is too long for the parser. */
+const STATELESS_SQL = [
+  'select 1 limit',
+  `select 1 from (select ${Array.from({ length: 1_100 }, (_, i) => `1 as ${'c'.repeat(55)}${i}`)}) wide`,
 ];
 
 /** Runs a scenario on a plain server and through a router, step by step, until a response differs. */
@@ -97,6 +104,8 @@ export class TwinRun {
         difference:
           (await this.#compareNotifications(at)) ??
           (await this.#compareConnectionStates(at)) ??
+          (await this.#checkBystander(at)) ??
+          (await this.#checkReturnToNormal(at)) ??
           (await this.#compareNewClients(at)),
       };
     } finally {
@@ -214,6 +223,48 @@ export class TwinRun {
     const poolSize = this.#limits?.['poolSize'];
     const open = [...this.#sessions.values()].filter(({ inTransaction }) => inTransaction).length;
     if (poolSize !== undefined) await this.#servers.setLimits({ ...this.#limits, poolSize: poolSize + open });
+  }
+
+  /** Checks that a new client of another role is served while the sessions still hold whatever they have. */
+  async #checkBystander(at: number): Promise<Difference | null> {
+    const { peer, frames } = await WireClient.login(this.#other, BYSTANDER_ROLE, {});
+    try {
+      const answer = peer.closed ? frames : await ask(peer, 'select pg_is_in_recovery()');
+      if (firstValue(answer) === 'f') return null;
+      return { at, step: 'a new client of another role', plain: ['D "f"'], router: formatMessages(answer), route: '' };
+    } finally {
+      peer.disconnect();
+    }
+  }
+
+  /**
+   * Checks that a client that has left no state holds no backend, and reads from a replica if a new client does. Some
+   * scenarios define code that any statement may run, so a client with short statements serves as the control.
+   */
+  async #checkReturnToNormal(at: number): Promise<Difference | null> {
+    if (this.#other.port === this.#servers.primary.port) return null;
+    this.#servers.resumeReplay();
+    await this.#servers.unlockCatalog();
+    const start = async (kind: string, texts: readonly string[]) => {
+      const name = `${kind}_${this.#names.run}`;
+      const { peer } = await WireClient.login(this.#other, BYSTANDER_ROLE, { application_name: name });
+      for (const sql of texts) await ask(peer, sql);
+      return { peer, name };
+    };
+    const clients = [
+      await start('control', ['select 1 from (select 1) narrow']),
+      await start('stateless', STATELESS_SQL),
+    ];
+    try {
+      for (const end = performance.now() + NORMAL_TIMEOUT_MS; ; await pause(10)) {
+        const [plain, router] = await Promise.all(clients.map(({ peer, name }) => describeClient(peer, name)));
+        if (plain!.join() === router!.join()) return null;
+        if (performance.now() > end)
+          return { at, step: 'a client that left no state', plain: plain!, router: router!, route: '' };
+      }
+    } finally {
+      for (const { peer } of clients) peer.disconnect();
+    }
   }
 
   /** Ends the sessions, and has a new client on each remaining backend compare its state with a new session's. */
@@ -350,6 +401,18 @@ export class TwinRun {
       return `A from ${sender === pair[side].processId ? 'itself' : session}: ${frame.toString('utf8', 9).replaceAll('\0', ' ').trimEnd()}`;
     });
   }
+}
+
+const ask = (client: WireClient, sql: string): Promise<Buffer[]> => client.send([frontend.encodeQuery(sql)], 1);
+
+/** Returns the pins of the client with this application name, and where its next read runs. */
+async function describeClient(client: WireClient, name: string): Promise<string[]> {
+  const row = (await ask(client, 'show understudy.clients'))
+    .filter(frame => frame[0] === BackendMessageType.dataRow)
+    .map(frame => backend.readDataRow(frame))
+    .find(values => values.includes(name));
+  const isOnReplica = firstValue(await ask(client, 'select pg_is_in_recovery() from pg_am limit 1'));
+  return [`pinned by: ${row?.at(-1) ?? `${name} is not listed`}`, `reads from a replica: ${isOnReplica}`];
 }
 
 function firstValue(frames: readonly Buffer[]): string | null {

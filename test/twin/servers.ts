@@ -27,6 +27,8 @@ const PASSWORD = 'twin';
 
 /** The login roles. The first owns the objects of the setup and so bypasses row security; the others do not. */
 export const ROLES = ['twin_owner', 'twin_app', 'twin_ann'] as const;
+/** No scenario uses this role. */
+export const BYSTANDER_ROLE = 'twin_bystander';
 
 /** Settings for both sides. Autovacuum is off so that results do not depend on background activity. */
 const POSTGRES = {
@@ -38,7 +40,7 @@ const POSTGRES = {
 
 const MAKE_ROLES = [
   'set scram_iterations = 1',
-  ...ROLES.map(role => `create role ${role} login password '${PASSWORD}'`),
+  ...[...ROLES, BYSTANDER_ROLE].map(role => `create role ${role} login password '${PASSWORD}'`),
   'grant twin_app, twin_ann to twin_owner',
   'grant twin_ann to twin_app',
 ];
@@ -166,7 +168,7 @@ export class TwinServers {
 
   /** Terminates the router's backend connections, so that a run sees only state that it created itself. */
   async endServerConnections(state: 'idle' | null = null): Promise<void> {
-    const parameters = [this.#database, [...ROLES, 'postgres'], state];
+    const parameters = [this.#database, [...ROLES, BYSTANDER_ROLE, 'postgres'], state];
     const end = async (operator: pg.Client): Promise<void> => {
       // Poll in a tight loop, because the wait built into pg_terminate_backend() checks only every 100 ms.
       while ((await operator.query(END_CONNECTIONS, parameters)).rowCount! > 0);
