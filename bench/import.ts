@@ -1,5 +1,5 @@
 // Measures the pause of a physical import onto three machines (namespaces): the time from the start of
-// `cluster finish-import` to the first commit through a proxy. Rounds alternate between an empty database and a full one.
+// `cluster finish-import` to the first commit through a proxy. Rounds alternate between an empty and a full source.
 //
 //     npm run bench -- import [--size-mb 2048] [--rounds 3] [--out DIR]
 //

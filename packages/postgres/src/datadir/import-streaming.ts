@@ -260,8 +260,10 @@ export class ImportStandby {
   async #stopIfTablespaceIsShared(): Promise<string | null> {
     const { dataDirectory } = this.#spec.paths;
     if (!this.#lastStatus?.dataDirectory) return null;
-    const ofSource = (await listLinkedTablespaces(this.#lastStatus.dataDirectory)).map(({ location }) => location);
-    const shared = (await listLinkedTablespaces(dataDirectory)).find(({ location }) => ofSource.includes(location));
+    const ofSource = new Set(
+      (await listLinkedTablespaces(this.#lastStatus.dataDirectory)).map(({ location }) => location),
+    );
+    const shared = (await listLinkedTablespaces(dataDirectory)).find(({ location }) => ofSource.has(location));
     if (shared === undefined) return null;
     if (this.#postmaster !== null) await killLeftoverServer(dataDirectory);
     return `has a new tablespace in ${shared.location}, which the copy on the same machine would share, so the copy has stopped. Check its tables, for example with pg_amcheck. Then drop the tablespace, or give the copy up and start it again`;

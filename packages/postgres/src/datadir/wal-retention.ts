@@ -14,7 +14,7 @@ export interface WalRetention {
    * `max_slot_wal_keep_size`, although the copy needs none of that WAL. Throws connection errors.
    */
   renewIfLost(): Promise<void>;
-  /** Lets the server remove the WAL before `lsn`. Calls must not overlap. Reconnects if necessary, and never rejects. */
+  /** Lets the server remove the WAL before `lsn`. Calls must not overlap. Reconnects, and never rejects. */
   advance(lsn: Lsn): Promise<void>;
   close(): void;
 }

@@ -17,8 +17,8 @@ export class GarbageCollector {
 
   recordFreed(bytes: number): void {
     if (bytes >= MIN_GARBAGE_BYTES) this.#garbageBytes += bytes;
-    if (this.#garbageBytes < MAX_GARBAGE_BYTES) return;
-    this.#timer ??= setTimeout(() => this.#collect(), Math.max(0, this.#nextAtMs - performance.now())).unref();
+    if (this.#garbageBytes < MAX_GARBAGE_BYTES || this.#timer !== null) return;
+    this.#timer = setTimeout(() => this.#collect(), Math.max(0, this.#nextAtMs - performance.now())).unref();
   }
 
   #collect(): void {
