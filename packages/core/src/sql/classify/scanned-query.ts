@@ -47,7 +47,19 @@ const NEEDS_PARSER = /^(?:set_config|pg_backend_pid|pg_\w+al_replication_slot|gr
 /** The functions and types of pg_catalog that the grammar substitutes for keywords (gram.y). */
 const IMPLIED_FUNCTIONS = words(`btrim current_schema current_user is_normalized like_escape ltrim now pg_collation_for
   rtrim similar_to_escape system_user timezone`);
-const IMPLIED_TYPES = words('bool bpchar float4 float8 int2 int4 int8 numeric timestamptz timetz varbit varchar');
+const KEYWORDS_BY_IMPLIED_TYPE = Object.entries({
+  bool: ['boolean'],
+  float4: ['real', 'float'],
+  float8: ['double', 'float'],
+  int2: ['smallint'],
+  int4: ['int', 'integer', 'substring'],
+  int8: ['bigint'],
+  numeric: ['dec', 'decimal'],
+  timestamptz: ['timestamp'],
+  timetz: ['time'],
+  varbit: ['varying'],
+  varchar: ['varying'],
+});
 /** These keywords often precede a parenthesis. They count as calls only if such a function exists. */
 const SYNTAX_WORDS = new Set(
   words(`all and any array as between by case cast coalesce conflict distinct else except exists filter from greatest
@@ -77,7 +89,7 @@ class NameScanner {
   isBounded = true;
   readonly #sql: Uint8Array;
   readonly #mentions = new Map<string, Mention>();
-  readonly #operators = new Set(['=']);
+  readonly #operators = new Set<string>();
   readonly #depthsWithSelect = new Set<number>();
   #depth = 0;
   #summaryLength = 0;
@@ -177,7 +189,9 @@ export function resolveScannedQuery({ mentions, operators }: ScannedQuery, facts
     if (getBuiltinCategory(name) !== null) addCall(null, name);
   }
   for (const name of IMPLIED_FUNCTIONS) if (isFunction('pg_catalog', name)) addCall('pg_catalog', name);
-  for (const name of IMPLIED_TYPES) names.add(name);
+  for (const [type, keywords] of KEYWORDS_BY_IMPLIED_TYPE) if (keywords.some(each => names.has(each))) names.add(type);
+  // The constant N'…' has this type without any keyword.
+  names.add('bpchar');
   for (const name of operators) references.operators.set(name, [ANY_ARGUMENTS]);
   return references;
 }
