@@ -165,7 +165,7 @@ export interface BackendConnectionPool {
 /** An aborted backend is cancelled at growing intervals, for about a minute. */
 const MAX_CANCELS = 50;
 const CANCEL_BACKOFF_MS = 50;
-/** A discarded connection's statement is cancelled after this many reads of output. */
+/** A discarded connection's socket is destroyed after this many reads of output. */
 const MAX_DISCARDED_CHUNKS = 8;
 /** The wait for the exit of a backend that runs no statement. */
 const EXIT_TIMEOUT_MS = 5_000;
@@ -563,8 +563,9 @@ class Connection implements FrameHandler {
     this.#owner = NO_OWNER;
     if (this.isLost) return;
     let chunks = 0;
-    // A backend whose client has gone would fail at its next writes.
-    const onOutput = (): void => void (++chunks === MAX_DISCARDED_CHUNKS && this.#cancelUntilClosed());
+    // A backend whose client has gone must fail at its next writes. After a cancel request, it would run the rest of a
+    // pipeline without the cancelled statement.
+    const onOutput = (): void => void (++chunks === MAX_DISCARDED_CHUNKS && this.socket.destroy());
     this.#input = { kind: 'abandoned', onOutput };
     if (this.#pendingResponses.size === 0) this.socket.setTimeout(EXIT_TIMEOUT_MS, () => this.socket.destroy());
     this.closeReason.recordDestroy();

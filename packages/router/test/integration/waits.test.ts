@@ -1,6 +1,7 @@
 // Clients that fit one server do not wait for each other inside the router.
 
 import { readFileSync } from 'node:fs';
+import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
@@ -178,6 +179,23 @@ test('an abandoned write that keeps sending output ends, as on one server', asyn
   await writer.query("DO $$ BEGIN LOOP RAISE NOTICE '%', repeat('x', 9000); END LOOP; END $$").catch(() => undefined);
   const running = "SELECT FROM pg_stat_activity WHERE usename = 'web' AND state = 'active'";
   await until('the backend has exited', async () => (await sql(fixture.primary, running)).length === 0);
+});
+
+test('an abandoned pipeline does not skip a write and commit later ones', async () => {
+  await sql(fixture.primary, 'CREATE TABLE steps (i int)');
+  const proxy = await startExtraProxy(fixture, {});
+  const [writer, lock] = [await login(proxy), await lockAudit()];
+  const steps = Array.from({ length: 25 }, (_, i) => `INSERT INTO steps SELECT ${i} FROM pg_sleep(0.05)`);
+  const texts = ['INSERT INTO audit VALUES (0)', ...steps];
+  writer.connection.stream.write(Buffer.concat(texts.map(text => frontend.encodeQuery(text))));
+  await until('the pipeline is blocked', async () => (await lock.countBlocked()) > 0);
+  writer.connection.stream.destroy();
+  await until('the writer has gone', () => proxy.proxy.stats().clients === 0);
+  await lock.unlock();
+  const running = "SELECT FROM pg_stat_activity WHERE usename = 'web' AND query ~ 'INSERT|xact|txid'";
+  await until('the backend has exited', async () => (await sql(fixture.primary, running)).length === 0);
+  const rows = await sql(fixture.primary, 'SELECT i FROM steps ORDER BY i');
+  expect(rows).toEqual(rows.map((_, i) => ({ i })));
 });
 
 test('G11: clients that only queue for a lock are not refused as pins', async () => {
