@@ -139,6 +139,8 @@ export interface BackendConnectionPool {
   readonly isRoomWanted: boolean;
   /** Counts the connection as pinned until its release. Returns false if only the reserve would be left for it. */
   admitPin(connection: BackendConnection): boolean;
+  /** Returns true if a pin would fit, but for now only in the reserve, of which its tenant's pins have their share. */
+  wouldPinTakeReserve(connection: BackendConnection): boolean;
   /** True if a pin on this server has not been set aside yet, as when its session still waits for the lock. */
   readonly hasUnsettledPins: boolean;
   readonly queueTimeoutMs: number;

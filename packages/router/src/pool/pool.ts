@@ -423,12 +423,26 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   admitPin(connection: BackendConnection): boolean {
     const record = this.#states.records.get(connection);
     if (record === undefined || connection.isLost || record.use === 'pin') return true;
-    const { tenant, database, server } = this.#shared;
-    const hasRoom =
-      hasRoomForPin(server.pins, this.#budget.attainableMax) && hasRoomForPin(database.pins, database.max);
-    if (!hasRoom && tenant.pins >= this.key.user.profile.reservedSlots) return false;
+    if (!this.#hasRoomForPin && this.#shared.tenant.pins >= this.key.user.profile.reservedSlots) return false;
     this.#states.set(connection, record.state, 'pin');
     return true;
+  }
+
+  get #hasRoomForPin(): boolean {
+    const { database, server } = this.#shared;
+    return hasRoomForPin(server.pins, this.#budget.attainableMax) && hasRoomForPin(database.pins, database.max);
+  }
+
+  wouldPinTakeReserve(connection: BackendConnection): boolean {
+    const { inUse, settledPins } = this.#shared.tenant;
+    if (!this.#hasRoomForPin || this.#states.records.get(connection)?.use === 'pin') return false;
+    if (settledPins < this.key.user.profile.reservedSlots) return false;
+    return this.#limitsWithReserve.some(limit => {
+      const obtainable = limit === this.#budget.limit ? this.#budget.attainableMax : 0;
+      // These are the counts before the checkout, which has ignored the tenant's pins.
+      const [free, others] = [Math.max(limit.max, obtainable) - limit.used + limit.idle + 1, inUse - 1];
+      return free <= limit.reserve && mayUseReserve(others, free) && !mayUseReserve(others + settledPins, free);
+    });
   }
 
   get hasUnsettledPins(): boolean {

@@ -125,8 +125,12 @@ export class PrimaryDispatcher {
     const acceptsRequest = server !== null || (primary.kind === 'draining' && hasOpenTransaction);
     if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term) {
       const isPin = context.options.poolMode === 'auto' && request.effects.some(createsPin);
+      if (isPin && last === undefined && this.#canPostponePin && connection.pool?.wouldPinTakeReserve(connection))
+        return this.#postponeOrRefusePin(request, connection, true);
       if (isPin && connection.pool?.admitPin(connection) === false)
-        return last === undefined ? this.#postponeOrRefusePin(request, connection) : 'blocked';
+        return last === undefined
+          ? this.#postponeOrRefusePin(request, connection, connection.pool.hasUnsettledPins)
+          : 'blocked';
       if (!hasOpenTransaction) {
         const kind = this.#getKind(request);
         this.#lastTransaction = kind && { kind, startedAtMs: performance.now() };
@@ -167,11 +171,16 @@ export class PrimaryDispatcher {
     }
   }
 
+  get #canPostponePin(): boolean {
+    const { state } = this.#components;
+    return !state.hasBackendTransaction && !state.pins.isPinned;
+  }
+
   /** Clients that queue for one lock each count as a pin, but only until their turn is over. */
-  #postponeOrRefusePin(request: ClientRequest, connection: BackendConnection): DispatchResult {
-    const { state, backends } = this.#components;
+  #postponeOrRefusePin(request: ClientRequest, connection: BackendConnection, mayFitLater: boolean): DispatchResult {
+    const { backends } = this.#components;
     const hasTime = performance.now() - request.arrivedAtMs < connection.pool!.queueTimeoutMs;
-    if (hasTime && connection.pool?.hasUnsettledPins && !state.hasBackendTransaction && !state.pins.isPinned) {
+    if (hasTime && mayFitLater && this.#canPostponePin) {
       if (connection.isIdle) backends.release(connection);
       return this.#waiter.blockOnCancellable(request, sleep(WAIT_REVIEW_INTERVAL_MS));
     }

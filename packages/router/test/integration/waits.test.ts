@@ -130,6 +130,21 @@ test.each([2, 50])(
   },
 );
 
+test("G11: pins do not fill the reserve that another role's blocked writers leave", async () => {
+  const options = { maxServerConnections: INTERNAL + 11 };
+  const proxy = await startExtraProxy(fixture, options);
+  const [writers, lock] = [await loginMany(proxy, 9), await lockAudit()];
+  const [first, second] = [await login(proxy, 'jobs'), await login(proxy, 'jobs')];
+  const writes = Promise.all(writers.map(each => each.query('INSERT INTO audit VALUES (0)')));
+  await until('only the reserve is left', async () => (await lock.countBlocked()) === 9);
+  await first.query('LISTEN news');
+  await second.query(INSERT);
+  await proxy.proxy.reload(testProxyOptions({ ...options, roleQueueTimeoutMs: { jobs: 400 } }));
+  await expect(second.query('LISTEN news')).rejects.toMatchObject({ code: '53300' });
+  await proxy.proxy.reload(testProxyOptions(options));
+  await Promise.all([second.query('LISTEN news'), lock.unlock(), writes]);
+});
+
 test('G11: a router keeps its reserve when another one asks for the connections that are blocked', async () => {
   const options = { maxServerConnections: 40 };
   const [first, second] = [await startExtraProxy(fixture, options), await startExtraProxy(fixture, options)];
