@@ -38,7 +38,7 @@ export const SUMMARY_PREFIX = 'select...';
 
 const words = (text: string): readonly string[] => text.split(/\s+/);
 
-const FIRST_TOKENS = new Set(words('select insert update delete merge with values table ('));
+const FIRST_TOKENS = new Set(['select', 'insert', 'update', 'delete', 'merge', 'with', 'values', 'table', '(']);
 /**
  * The effects of these functions depend on their arguments or on the rest of the statement. The cached catalog does not
  * follow a property graph to its tables.
