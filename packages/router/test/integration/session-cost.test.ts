@@ -201,12 +201,18 @@ test('G10: currval() works in several writes after the one that drew the value, 
 });
 
 test('the error for a server that is full of pinned sessions names them, and not the size of the pool', async () => {
-  const [writer, ...others] = await connectClients(6, { maxServerConnections: 9, poolSize: 2, queueTimeoutMs: 2_000 });
+  const [writer, inReserve, ...others] = await connectClients(6, {
+    maxServerConnections: 9,
+    poolSize: 2,
+    queueTimeoutMs: 2_000,
+  });
   await Promise.all(others.map(c => c.query('LISTEN jobs')));
+  await runAll(inReserve!, ['BEGIN', 'DELETE FROM t']);
   await expect(writer!.query('DELETE FROM t')).rejects.toMatchObject({
     code: '53300',
-    hint: expect.stringMatching(/pinned to 5 of them.*proxy\.maxServerConnections/),
+    hint: expect.stringMatching(/pinned to 4 of them.*proxy\.maxServerConnections/),
   });
+  await inReserve!.query('ROLLBACK');
 });
 
 test('after a change of a default that cannot be restored, idle clients are closed and the others go on', async () => {
