@@ -2,7 +2,7 @@
 // stores now() as its mark would otherwise skip the rows that arrive in between.
 //
 // now() is the time at which the primary got the BEGIN. The router therefore sends the BEGIN ahead, on a connection
-// that it puts aside, while the reads still run on replicas. It does so before a read that is new, or that a statement
+// that it reserves, while the reads still run on replicas. It does so before a read that is new, or that a statement
 // naming the time has recently followed, and for any transaction that has been open for a second.
 
 import { performance } from 'node:perf_hooks';
@@ -47,7 +47,6 @@ interface LeadingReads {
   hasTried: boolean;
   /** True if the time is expected. Otherwise the BEGIN gives way to clients that wait for a connection. */
   isNeeded: boolean;
-  connection: BackendConnection | null;
 }
 
 /** Begins a session's transactions on the primary ahead of their first statement there. */
@@ -74,7 +73,6 @@ export class EarlyBegin {
       statements: EMPTY_LIST,
       hasTried: false,
       isNeeded: false,
-      connection: null,
     });
     if (reads.statements.length >= MAX_REMEMBERED_READS || reads.statements.includes(statement)) return null;
     reads.statements = append(reads.statements, statement);
@@ -82,7 +80,7 @@ export class EarlyBegin {
     reads.isNeeded ||= precedesTime;
     if (!precedesTime && (reads.hasTried || statement.leadingRunCount > NEW_READ_RUNS)) return null;
     return Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]).then(() => {
-      if (precedesTime && reads.connection === null)
+      if (precedesTime && this.#components.backends.reserved === null)
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('transaction-time') });
     });
   }
@@ -97,29 +95,29 @@ export class EarlyBegin {
       reads.transaction.recordTimeAfterReads();
     }
     reads.hasTried = true;
-    const { connection } = reads;
-    if (connection === null) return;
-    if (backends.primary !== null || !this.#isCurrent(connection)) return rollBack(reads);
-    reads.connection = null;
-    backends.attach(connection);
+    const { reserved } = backends;
+    if (reserved === null) return;
+    if (backends.primary === null && this.#isCurrent(reserved)) backends.attach(reserved);
+    else backends.release(reserved);
   }
 
   /** Call this several times a second. */
   sweep(): void {
     const reads = this.#reads;
-    if (reads?.transaction !== this.#components.state.transaction) return this.end();
-    const { connection } = reads;
-    if (connection !== null && ((!reads.isNeeded && connection.pool?.isExhausted) || !this.#isCurrent(connection)))
-      rollBack(reads);
+    const { state, backends } = this.#components;
+    if (reads?.transaction !== state.transaction) return this.end();
+    const { reserved } = backends;
+    if (reserved !== null && ((!reads.isNeeded && reserved.pool?.isExhausted) || !this.#isCurrent(reserved)))
+      backends.release(reserved);
     else if (performance.now() - reads.startedAtMs >= MAX_UNPROTECTED_MS) void this.#begin(reads);
   }
 
-  /** Call this when the transaction or the session has ended. */
+  /** Call this when the transaction or the session has ended. The pool rolls an unused BEGIN back. */
   end(): void {
     if (this.#reads === null) return;
     const { backends } = this.#components;
     if (backends.primary?.hasEarlyBegin) backends.release(backends.primary);
-    rollBack(this.#reads);
+    if (backends.reserved !== null) backends.release(backends.reserved);
     this.#reads = null;
   }
 
@@ -148,19 +146,12 @@ export class EarlyBegin {
         await runResetStep(connection, next.step, backends, settings);
       }
       await connection.beginEarly(reads.transaction.getBeginStatements('primary').join('; '));
-      reads.connection = connection;
-      if (reads !== this.#reads || reads.transaction.hasBeenOnPrimary) rollBack(reads);
+      if (reads === this.#reads && !reads.transaction.hasBeenOnPrimary) backends.reserve(connection);
+      else pool.release(connection);
     } catch (error) {
       connection?.destroy(error as Error);
     }
   }
-}
-
-/** The pool rolls the transaction back. */
-function rollBack(reads: LeadingReads): void {
-  const { connection } = reads;
-  reads.connection = null;
-  connection?.pool?.release(connection);
 }
 
 const ANY_WRITE: CheckoutRequest = { ...ANY_LANE_READ, mayWrite: true, allowsEarlierStatement: true };

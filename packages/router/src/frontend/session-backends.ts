@@ -16,7 +16,7 @@ const FAIR_SHARE_REQUESTS = 64;
 /** Timeout for cleaning a connection after its client has disconnected. */
 const CLEANUP_TIMEOUT_MS = 5_000;
 
-/** The connections that a session has checked out: at most one to the primary and one to a replica. */
+/** All connections that a session has to itself. Lanes and snapshot holders are shared, and belong to no session. */
 export class SessionBackends {
   readonly #context: SessionContext;
   readonly #owner: BackendConnectionOwner;
@@ -33,6 +33,8 @@ export class SessionBackends {
   #loginSettings: SettingValueMap | null = null;
   primary: BackendConnection | null = null;
   replica: BackendConnection | null = null;
+  /** The connection on which `EarlyBegin` has begun the transaction, until a request needs the primary. */
+  reserved: BackendConnection | null = null;
   #pendingCheckout: PendingCheckout | null = null;
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
@@ -78,6 +80,7 @@ export class SessionBackends {
   forEach(action: (connection: BackendConnection) => void): void {
     if (this.primary !== null) action(this.primary);
     if (this.replica !== null) action(this.replica);
+    if (this.reserved !== null) action(this.reserved);
   }
 
   /** Checks out an idle connection. Returns null if the caller must wait for one. */
@@ -153,10 +156,17 @@ export class SessionBackends {
     }
   }
 
-  /** Makes a checked-out connection the session's. */
+  /** Keeps a checked-out connection for a later {@link attach}. It has run no request, so its loss needs no recovery. */
+  reserve(connection: BackendConnection): void {
+    this.reserved = connection;
+    connection.checkOut({ onResponse: () => undefined, onLost: () => this.detach(connection) });
+  }
+
+  /** Makes a checked-out connection the one that runs the session's requests. */
   attach(connection: BackendConnection): BackendConnection {
     this.disownOnce(connection);
     connection.checkOut(this.#owner);
+    if (this.reserved === connection) this.reserved = null;
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
     if (connection.role === 'primary') this.primary = connection;
@@ -198,6 +208,7 @@ export class SessionBackends {
   detach(connection: BackendConnection): void {
     if (this.primary === connection) this.primary = null;
     if (this.replica === connection) this.replica = null;
+    if (this.reserved === connection) this.reserved = null;
   }
 
   /**

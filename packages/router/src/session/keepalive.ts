@@ -40,6 +40,8 @@ export class BackendKeepalive {
     this.#isScheduled = false;
     if (this.#loop.ended) return;
     backends.forEach(connection => {
+      // The timeout of a reserved backend does not end the session.
+      if (connection === backends.reserved) return;
       // A Sync in the middle of a client's request would commit that request.
       if (inFlight.last?.connection !== connection && connection.pendingResponses.size === 0)
         this.#sendSync(connection);
