@@ -16,7 +16,7 @@ const PACKAGES = {
 
 /** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
 const LAYERS = {
-  'core/src': 'import archive wal failover recovery routing schemas sql cluster',
+  'core/src': 'activity import archive wal failover recovery routing schemas sql cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
   'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',

@@ -22,6 +22,7 @@ const PROGRAMS = {
     migrations: ['bench/migrations.ts', 'a migration under readers and a pg_restore, beside a direct connection'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
+    clients: ['bench/client-list.ts', "a client's longest wait while 10,000 others are listed"],
     stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
     tenants: ['bench/tenants/main.ts', 'hundreds of databases, roles and schemas beside PgBouncer'],

@@ -12,6 +12,7 @@ const GUIDES: readonly (readonly [RegExp, string])[] = [
   [/^(store|creation)-/, '[when etcd is lost](operating/three-machines.md#when-etcd-is-lost)'],
   [/^(slot|subscription)-/, '[logical replication](operating/logical-replication.md)'],
   [/^setting/, '[settings](operating/settings-and-restarts.md)'],
+  [/^(connections|vacuum)-/, '[clients](operating/clients.md)'],
   [/^access-/, '[access rules](operating/access.md)'],
   [/-damaged$|^(data|rebuild|repair)-/, '[damaged data](operating/administration.md#damaged-data)'],
   [/^(primary|replica|election|needs|only|writes)-/, '[failover](failover.md#what-you-can-predict)'],

@@ -198,7 +198,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} sessions on {{ $labels.member }} have been waiting for locks."
-          description: "`select pg_blocking_pids(pid), query from pg_stat_activity where wait_event_type = 'Lock'` names who holds them."
+          description: "`understudy activity list --blocking` names the clients that hold them, and `understudy activity terminate ID` ends one."
           runbook: docs/runbook.md#understudyblockedsessions
       - alert: UnderstudyTransactionIds
         expr: understudy_database_transaction_id_age > 1000000000
@@ -206,7 +206,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Database {{ $labels.database }} has used half of its transaction IDs since it was last frozen."
-          description: "Autovacuum does not get through. Look for long transactions and forgotten replication slots, then run VACUUM FREEZE."
+          description: "Autovacuum does not get through. Look for long transactions (`understudy activity list --in-transaction`) and forgotten replication slots, then run VACUUM FREEZE."
           runbook: docs/runbook.md#understudytransactionids
       - alert: UnderstudySlotHoldsWal
         expr: understudy_slot_held_bytes > 2147483648

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import type { Page } from 'playwright-core';
 import { describe, expect, it } from 'vitest';
 import { findSession } from '../e2e/proxy/activity.ts';
@@ -28,7 +29,7 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     },
   );
 
-  it('lists the activity, and cancels a statement', async () => {
+  it('lists the clients, cancels a statement, and ends a client', async () => {
     const { page } = await dashboard.open();
     const client = dashboard.cluster.client();
     await client.connect();
@@ -43,7 +44,17 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     await stop.click();
     await page.getByRole('button', { name: 'Cancel statement' }).click();
     expect(await statement).toMatchObject({ code: '57014' });
-    await Promise.all([client.end(), page.close()]);
+    await panel.getByText('1 statement was cancelled.').waitFor();
+    const ended = once(
+      client.on('error', () => undefined),
+      'error',
+    );
+    await stop.click();
+    await page.getByRole('button', { name: 'Terminate session' }).click();
+    expect(await ended).toMatchObject([{ code: '57P01' }]);
+    await panel.getByText('1 client was terminated.').waitFor();
+    expect(await stop.count()).toBe(0);
+    await page.close();
   });
 
   it('works by keyboard: a switchover is previewed, cancelled with Escape, and confirmed with Enter', async () => {

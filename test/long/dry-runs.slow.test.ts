@@ -18,6 +18,8 @@ import { until } from '../support/wait.ts';
 
 const THROUGH_API = [
   'replica remove n2',
+  'activity cancel --role postgres',
+  'activity terminate --role postgres',
   'switchover',
   'failover --to n2',
   'config set work_mem 9MB',

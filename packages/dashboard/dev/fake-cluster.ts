@@ -53,9 +53,8 @@ export const refuse = (): Promise<never> =>
  */
 export class FakeCluster implements ClusterFacade {
   readonly activity: ClusterFacade['activity'] = {
-    terminateClients: async () => ({ message: 'The sessions were terminated.', member: null, term: null }),
-    list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
-    stop: async () => ({ message: 'Stopped.', member: null, term: null }),
+    list: async () => ({ total: 0, groups: [], sessions: [], missingMembers: [], missingProxies: [] }),
+    stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
   };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),

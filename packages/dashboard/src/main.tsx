@@ -12,7 +12,7 @@ import './style/topology.css';
 import './style/panels.css';
 import './style/dialogs.css';
 import './style/tour.css';
-import { App } from './view/app.tsx';
+import { App, ClientsPage } from './view/app.tsx';
 
 const HEALTH_SYMBOLS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
 
@@ -30,5 +30,6 @@ effect(() => {
     : 'Understudy';
 });
 
-startLiveUpdates();
-render(<App />, document.querySelector('#app')!);
+const hasCluster = !location.pathname.endsWith('/clients');
+if (hasCluster) startLiveUpdates();
+render(hasCluster ? <App /> : <ClientsPage />, document.querySelector('#app')!);

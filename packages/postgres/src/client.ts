@@ -13,7 +13,6 @@ export {
 } from './client/credentials.ts';
 export { queryPrepared } from './client/prepared.ts';
 export { STAT_ACTIVITY_SQL } from './client/stat-functions.ts';
-export { redactStatement } from './client/statement-text.ts';
 export {
   installTlsFiles,
   readTlsContents,

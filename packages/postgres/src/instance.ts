@@ -25,7 +25,7 @@ export { logFileInFormat, readLogFromOffset, readLogSize } from './instance/log-
 export { createScramVerifier, passwordMatchesVerifier } from './instance/managed-roles.ts';
 export { type ServerObservation } from './instance/observe.ts';
 export { findListeningPostmasterPid, findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
-export { parseStartupProcess, STARTUP_PROCESS_SQL, terminateReaders } from './instance/replay-wait.ts';
+export { terminateReaders } from './instance/replay-wait.ts';
 export { PostgresServer } from './instance/server.ts';
 export { RECOVERY_SILENCE_TIMEOUT_MS, runSingleUser } from './instance/single-user.ts';
 export {

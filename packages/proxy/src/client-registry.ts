@@ -4,19 +4,24 @@ import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
-import type { ClientFilter } from '@understudy/core/cluster';
+import type { BackendHolder, RouterClient } from '@understudy/core/activity';
 import type { RouterTraffic } from '@understudy/core/routing';
 import {
+  type BackendConnection,
   type ClientSignal,
   MIN_CLIENT_PROCESS_ID,
   type RouterFailure,
   type Session,
-  terminatedDuringRequestError,
-  terminatedError,
 } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
-import type { BackendClient, ClientTableRow } from './admin/tables.ts';
+import { PAGE_SIZE } from './activity/collect.ts';
+import type { ClientsRequest, ClientsResponse } from './activity/sources.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
+
+/** A client can make its names thousands of bytes long. */
+const MAX_SHOWN_NAME_LENGTH = 63;
+
+export type NamedBackend = Pick<BackendConnection, 'member' | 'cancelKey'>;
 
 /** A client that has logged in. */
 export interface ConnectedClient {
@@ -30,6 +35,8 @@ export interface ConnectedClient {
   readonly connectedAtMs: number;
   /** Null for a replication connection. */
   readonly session: Session | null;
+  /** The walsender of a replication connection, once it has logged in. */
+  readonly getWalSender?: () => NamedBackend | undefined;
   /** Cancels the running statement. Resolves when the server has processed the request. */
   readonly cancel: () => Promise<void>;
   readonly end: (failure: RouterFailure) => void;
@@ -73,15 +80,6 @@ export class ClientRegistry {
   /** Disconnects the clients that have no running or waiting statement and no open transaction. */
   endIdle(failure: RouterFailure): void {
     for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
-  }
-
-  /** Disconnects the matching clients, and returns their number. */
-  terminate({ role, database }: ClientFilter): number {
-    const matching = [...this.#clients.values()].filter(
-      client => client.user === (role ?? client.user) && client.database === (database ?? client.database),
-    );
-    matching.forEach(terminateClient);
-    return matching.length;
   }
 
   all(): IterableIterator<ConnectedClient> {
@@ -170,46 +168,66 @@ export class ClientRegistry {
     return count.pinned === 0 ? count : { ...count, pinnedBy };
   }
 
-  listBackendClients(): readonly BackendClient[] {
-    const clients: BackendClient[] = [];
-    for (const { session, clientAddress: address, applicationName } of this.#clients.values())
-      session?.forEachBackend(({ member, cancelKey, parameters }) => {
-        const application = parameters.get('application_name') || applicationName;
-        if (cancelKey) clients.push({ member, pid: cancelKey.processId, address, application });
-      });
-    return clients;
+  /** Names the client that holds each of the worker's connections. */
+  listHolders(connections: readonly NamedBackend[]): BackendHolder[] {
+    const holders = new Map<NamedBackend, string | null>(connections.map(each => [each, null]));
+    for (const [id, { session, getWalSender }] of this.#clients) {
+      session?.forEachBackend(connection => holders.set(connection, String(id)));
+      const walSender = getWalSender?.();
+      if (walSender) holders.set(walSender, String(id));
+    }
+    return [...holders].map(([{ member, cancelKey }, id]) => [`${member}/${cancelKey?.processId}`, id]);
   }
 
-  *tableRows(): IterableIterator<ClientTableRow> {
-    const worker = this.#worker.workerIndex + 1;
-    for (const {
-      user,
-      database,
-      applicationName,
-      socket,
-      clientAddress,
-      connectedAtMs,
-      session,
-    } of this.#clients.values()) {
-      const connectedMs = performance.now() - connectedAtMs;
-      const [state, lastRoute] =
-        session === null ? (['replication', ''] as const) : ([session.activity, session.lastRoute] as const);
-      yield {
-        user,
-        database,
-        applicationName,
-        clientAddress,
-        tls: socket instanceof TLSSocket,
-        connectedMs,
-        state,
-        lastRoute,
-        pins: session?.pinReasons ?? [],
-        worker,
-      };
+  /** The cursor is the time of a login, in whose order the clients are stored. */
+  listPage(after: number): Pick<ClientsResponse, 'clients' | 'next'> {
+    const nowMs = performance.now();
+    const clients: RouterClient[] = [];
+    let next = after;
+    for (const client of this.#clients.values()) {
+      if (client.connectedAtMs <= after) continue;
+      if (clients.length >= PAGE_SIZE && client.connectedAtMs > next) return { clients, next };
+      clients.push(describeClient(client, nowMs));
+      next = client.connectedAtMs;
     }
+    return { clients };
+  }
+
+  /** Returns the IDs of the clients that were signalled. */
+  stop({ action, targets }: ClientsRequest & { readonly kind: 'stop-clients' }): string[] {
+    return targets.flatMap(({ id, stateTag }) => {
+      const client = this.#clients.get(Number(id));
+      if (!client || (stateTag !== undefined && stateTag !== client.session?.describe(0).stateTag)) return [];
+      this.signalLocal(Number(id), action);
+      return id;
+    });
   }
 }
 
-function terminateClient({ session, end }: ConnectedClient): void {
-  end(session?.activity === 'active' ? terminatedDuringRequestError() : terminatedError());
+function describeClient(client: ConnectedClient, nowMs: number): RouterClient {
+  const { session } = client;
+  const connectedMs = Math.round(nowMs - client.connectedAtMs);
+  const described = session?.describe(nowMs);
+  return {
+    id: String(client.cancelKey.processId),
+    clientAddress: client.clientAddress,
+    application: (session?.applicationName ?? client.applicationName).slice(0, MAX_SHOWN_NAME_LENGTH),
+    role: client.user.slice(0, MAX_SHOWN_NAME_LENGTH),
+    database: client.database.slice(0, MAX_SHOWN_NAME_LENGTH),
+    tls: client.socket instanceof TLSSocket,
+    connectedMs,
+    state: described?.state ?? 'replication',
+    stateAgeMs: described?.stateAgeMs ?? connectedMs,
+    stateTag: described?.stateTag ?? '',
+    transactionAgeMs: described?.transactionAgeMs ?? null,
+    waitEvent: described?.waitEvent ?? null,
+    statement: described?.statement ?? '',
+    pins: session?.pinReasons ?? [],
+    lastRoute: session?.lastRoute ?? '',
+  };
+}
+
+function terminateClient({ session, socket }: ConnectedClient): void {
+  if (session) session.terminate();
+  else socket.destroy();
 }

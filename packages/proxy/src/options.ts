@@ -1,6 +1,7 @@
 // The proxy's options and their defaults.
 
 import { randomBytes } from 'node:crypto';
+import { hostname } from 'node:os';
 import type { Address } from '@understudy/core/routing';
 // The supervisor imports this file, and the router's main entry point would make it load the whole router.
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
@@ -18,8 +19,15 @@ export type VerifierSource =
   /** Passwords, or verifiers in pg_authid's format, by role name. No other role may log in. */
   | { readonly kind: 'users'; readonly passwords: Readonly<Record<string, string>> };
 
+export interface PeerAddress extends Address {
+  /** The proxy that is expected there, if that is known. */
+  readonly name?: string;
+}
+
 /** The router's options, plus those for accepting clients. Times are in milliseconds and sizes in bytes. */
 export interface ProxyOptions extends RouterOptions {
+  /** The proxy's name in a cluster on several machines, whose members ask it for its clients as peers do. */
+  readonly name: string | null;
   /** The address and port to listen on. Port 0 picks a free one. */
   readonly host: string;
   readonly port: number;
@@ -30,7 +38,7 @@ export interface ProxyOptions extends RouterOptions {
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
   /** The other proxies that report to the cluster's store. They count like `peers`. */
-  readonly discoveredPeers: readonly Address[];
+  readonly discoveredPeers: readonly PeerAddress[];
   /** Seeds the salts that are shown for roles that do not exist. All workers get the same value. */
   readonly mockSaltSecret: string;
   /**
@@ -46,6 +54,7 @@ export interface ProxyOptions extends RouterOptions {
 
 export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   ...DEFAULT_ROUTER_OPTIONS,
+  name: null,
   host: '127.0.0.1',
   port: 5432,
   socketDirectory: null,
@@ -57,6 +66,8 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   secretTtlMs: 60_000,
   maxSecrets: 10_000,
 };
+
+export const getProxyName = ({ name, port }: ProxyOptions): string => name ?? `${hostname()}:${port}`;
 
 /** Returns the number of workers, which is one unless the process that starts the proxy has chosen another. */
 export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): number {

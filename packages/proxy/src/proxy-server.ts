@@ -1,9 +1,10 @@
 // The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router
 // session.
 
+import { randomUUID } from 'node:crypto';
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import type { ClientFilter } from '@understudy/core/cluster';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { histogramCount, mergePoolUsage, type RoutableServer, type RouterLoad } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
@@ -21,18 +22,21 @@ import {
   toStartupFailure,
 } from '@understudy/router';
 import { type BackendCancelKey, backend } from '@understudy/wire';
+import { ActivityService } from './activity/service.ts';
+import type { ClientsRequest, ClientsResponse } from './activity/sources.ts';
 import { AdminConsole } from './admin/console.ts';
 import { explainForRole } from './admin/explain.ts';
-import type { AdminRowProviders, BackendClient, ServerTableRow } from './admin/tables.ts';
+import { createServerSource } from './admin/server-source.ts';
+import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
 import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
 import { PendingSockets } from './auth/pending-sockets.ts';
-import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
+import { pipeReplicationClientToPrimary, type WalSender } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
-import type { ProxyOptions } from './options.ts';
+import { getProxyName, type ProxyOptions } from './options.ts';
 import { ProxyPeers } from './peers/proxy-peers.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 import { listenOnUnixSocket } from './unix-listener.ts';
@@ -56,6 +60,7 @@ export class ProxyServer {
   readonly statements: StatementSampler = new StatementSampler();
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
+  readonly #instance = randomUUID();
   readonly #sockets = new Set<Socket>();
   readonly #peers: ProxyPeers;
   /** The authenticated connections from other proxies. A drain does not wait for them. */
@@ -98,6 +103,13 @@ export class ProxyServer {
     const tls = await createClientTls(this.#options);
     const adminConsole: AdminConsole = new AdminConsole(
       this.#createAdminRowProviders(() => router.context),
+      new ActivityService({
+        routers: async () => [
+          { name: getProxyName(this.#options), ask: this.askClients },
+          ...(await this.#peers.listRouters()),
+        ],
+        servers: () => router.serverAddresses.map(server => createServerSource(server.id, server, this.#options)),
+      }),
       this.#worker,
       role => verifiers.lookupInheritedRoles(role),
     );
@@ -156,7 +168,7 @@ export class ProxyServer {
     );
     this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(
-      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers),
+      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers, this.askClients),
     );
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
@@ -203,6 +215,7 @@ export class ProxyServer {
     const stopServingPeers = this.#peers.serveWhileStopping({
       cancel: key => this.#clients.cancelLocal(key),
       signal: async (processId, signal) => this.#clients.signalLocal(processId, signal),
+      ask: this.askClients,
     });
     // The sockets include those of clients that are still logging in.
     await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0).finally(stopServingPeers);
@@ -282,19 +295,31 @@ export class ProxyServer {
     };
   }
 
-  listBackendClients(): readonly BackendClient[] {
-    return this.#clients.listBackendClients();
-  }
-
-  /** Disconnects this worker's matching clients, and returns their number. */
-  terminateClients(filter: ClientFilter): number {
-    return this.#clients.terminate(filter);
-  }
+  /** Resolves to null if the worker that the request is for does not answer. */
+  readonly askClients = async (request: ClientsRequest): Promise<ClientsResponse | null> => {
+    const { workerIndex, workerCount } = this.#worker;
+    if (request.workerIndex !== workerIndex) {
+      const [answer] = await this.#worker.request({ kind: 'clients', request }, request.workerIndex);
+      return answer?.kind === 'clients' ? answer.response : null;
+    }
+    // A caller in this thread would otherwise read all pages before any client is served.
+    await nextTurn();
+    const identity = { proxy: getProxyName(this.#options), instance: this.#instance, workerCount };
+    switch (request.kind) {
+      case 'list-backends': {
+        const connections = this.#components?.router.context.connections.listBackends() ?? [];
+        return { ...identity, holders: this.#clients.listHolders(connections) };
+      }
+      case 'list-clients':
+        return { ...identity, ...this.#clients.listPage(request.after) };
+      case 'stop-clients':
+        return { ...identity, signalled: this.#clients.stop(request) };
+    }
+  };
 
   #createAdminRowProviders(context: () => SessionContext): AdminRowProviders {
     const stats = this.#stats;
     return {
-      clients: () => this.#clients.tableRows(),
       *servers() {
         const { primary, replicas } = context().topologyTracker.topology;
         const toRow = (role: 'primary' | 'replica', { id, host, port, timeline }: RoutableServer): ServerTableRow => ({
@@ -372,7 +397,11 @@ export class ProxyServer {
       this.#sockets.delete(plainSocket);
       this.#peerSockets.add(socket.once('close', () => this.#peerSockets.delete(socket)));
     }
-    this.#peers.serve(socket, this.#clients);
+    this.#peers.serve(socket, {
+      cancel: key => this.#clients.cancel(key),
+      signal: (processId, signal) => this.#clients.signal(processId, signal),
+      ask: this.askClients,
+    });
   }
 
   /** Like PostgreSQL, closes the connection without waiting for the peer. */
@@ -447,17 +476,18 @@ export class ProxyServer {
     const { topologyTracker, connections } = components.router.context;
     const { primary, term } = topologyTracker.topology;
     if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
-    let cancel = (): Promise<void> => Promise.resolve();
+    let walSender: WalSender | undefined;
     this.#clients.add({
       ...toClientInfo(authenticated, key),
       session: null,
-      cancel: () => cancel(),
+      getWalSender: () => walSender && { member: primary.server.id, cancelKey: walSender.cancelKey },
+      cancel: async () => walSender?.cancel(),
       end: () => socket.destroy(),
     });
     socket.once('close', onEnd);
     const { server } = primary;
     connections.add({ member: server.id, address: server, term, socket, destroy: () => socket.destroy() }, 'primary');
-    cancel = await pipeReplicationClientToPrimary({
+    walSender = await pipeReplicationClientToPrimary({
       client: socket,
       cancelKey: key,
       buffered: unreadBytes,

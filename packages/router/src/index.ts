@@ -30,8 +30,6 @@ export {
   serversReplacedError,
   shutdownDuringRequestError,
   shutdownError,
-  terminatedDuringRequestError,
-  terminatedError,
   tlsRequiredError,
   tooManyClientsError,
   tooManyFailedLoginsError,

@@ -188,7 +188,7 @@ export class Router {
   }
 
   /** Addresses of all servers, the primary first. */
-  get serverAddresses(): readonly ServerAddress[] {
+  get serverAddresses(): readonly (ServerAddress & { readonly id: string })[] {
     const { primary, replicas } = this.context.topologyTracker.topology;
     return primary.kind === 'absent' ? replicas : [primary.server, ...replicas];
   }

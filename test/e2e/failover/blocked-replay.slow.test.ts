@@ -153,7 +153,11 @@ describe('with one replica', () => {
     await runSql(cluster, 'alter table t add b int');
     const replica = await waitForBlockedReplica(cluster);
     const session = await findSession(cluster, reader);
-    expect(session).toMatchObject({ member: replica.id, application: 'reports', blocksReplay: 'yes' });
+    expect(session).toMatchObject({
+      backends: [expect.stringContaining(`${replica.id}/`)],
+      application: 'reports',
+      blocksReplay: 'yes',
+    });
     expect((await cluster.command('activity', 'list')).stdout).toMatch(/reports .* idle in transaction +replay/);
     expect(await cluster.command('activity', 'cancel')).toMatchObject({ code: 2 });
     expect((await cluster.command('activity', 'cancel', session.id)).stderr).toContain('runs no statement');
@@ -170,8 +174,8 @@ describe('with one replica', () => {
     const read = reader
       .query('select count(*) from t a, t b, t c, t d, t e, generate_series(1, 100000)')
       .catch((error: unknown) => error);
-    const { id, member } = await findSession(cluster, reader);
-    expect(member).not.toBe((await cluster.status()).primary);
+    const { id, backends } = await findSession(cluster, reader);
+    expect(backends.join()).not.toContain((await cluster.status()).primary);
     expectSuccess(await cluster.command('activity', 'cancel', id));
     expect(await read).toMatchObject({ code: '57014' });
   });

@@ -63,7 +63,11 @@ test('an edit of the users file applies, and `activity terminate` ends the clien
   write('users', '"joiner" "secret"\n');
   await until('the new role logs in', () => logIn('joiner'));
   expect(await logIn('leaver')).toBeNull();
-  expect((await command('activity', 'terminate', '--role', 'leaver')).stdout).toContain('this proxy: 1');
+  expect(JSON.parse((await command('activity', 'list', '--role', 'leaver', '--json')).stdout)).toMatchObject({
+    sessions: [{ state: 'idle', statement: 'select' }],
+    missingMembers: [],
+  });
+  expect((await command('activity', 'terminate', '--role', 'leaver')).stdout).toContain('1 client was terminated');
   expect(await ended).toMatchObject([{ code: '57P01' }]);
   expect((await command('activity', 'terminate', '--role', 'leaver')).stdout).toContain('Nothing matched');
 });

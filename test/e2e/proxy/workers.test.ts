@@ -202,7 +202,7 @@ describe('several workers act as one proxy', () => {
     const waiter = await findSession(cluster, b);
     expect(waiter).toMatchObject({ role: 'postgres', application: expect.stringContaining('of 2'), state: 'active' });
     expect(waiter.statement).toMatch(/^insert into notes(?!.*secret)/i);
-    expect(await findSession(cluster, a)).toMatchObject({ state: 'idle in transaction', blocks: [waiter.pid] });
+    expect(await findSession(cluster, a)).toMatchObject({ state: 'idle in transaction', blocks: [waiter.id] });
     expect((await fetch(`${(await cluster.status()).endpoints.http}/activity`)).status).toBe(401);
     expect(await cluster.command('activity', 'cancel', waiter.id)).toMatchObject({ code: 0 });
     expect(await insert).toMatchObject({ code: '57014' });
@@ -216,7 +216,9 @@ describe('several workers act as one proxy', () => {
     await Promise.all(guests.map(guest => guest.connect()));
     const errors = Promise.all(guests.map(async guest => (await once(guest, 'error'))[0].code));
     expect(await cluster.command('activity', 'terminate')).toMatchObject({ code: 2 });
-    expect((await cluster.command('activity', 'terminate', '--role', 'guest')).stdout).toContain('routers: 6');
+    expect((await cluster.command('activity', 'terminate', '--role', 'guest')).stdout).toContain(
+      '6 clients were terminated',
+    );
     expect(await errors).toEqual(guests.map(() => '57P01'));
     await Promise.all([a.query('SELECT'), b.query('SELECT')]);
     const misspelled = await cluster.command('activity', 'terminate', '--role', 'gest');

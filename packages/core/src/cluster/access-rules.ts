@@ -78,12 +78,6 @@ function matchesRole(entry: AccessName, { user, groups }: LoginAttempt): boolean
   return entry.kind === 'name' ? entry.name === user : entry.kind === 'all';
 }
 
-/** Selects the clients that match every field that is given. */
-export interface ClientFilter {
-  readonly role?: string | undefined;
-  readonly database?: string | undefined;
-}
-
 export type AccessChange = Omit<ClusterAccess, 'version'>;
 
 /**

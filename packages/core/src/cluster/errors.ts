@@ -136,12 +136,13 @@ export const ERROR_CATALOG = {
   },
   'session-not-stopped': {
     message: '{id} was not stopped: {why}.',
-    action: '`understudy activity list` lists what runs now.',
+    action: '`understudy activity list` lists the clients.',
     exit: 'refused',
   },
-  'clients-not-terminated': {
-    message: 'Clients of {id} may still be connected: {why}.',
-    action: 'See `understudy status`. The command can be repeated.',
+  'clients-not-stopped': {
+    message: 'Some clients may not have stopped. {why}',
+    action:
+      "See `understudy activity list`. The command can be repeated. On external servers, the router's role needs pg_signal_backend to stop other roles' direct connections.",
     exit: 'error',
   },
   'statistics-unavailable': {

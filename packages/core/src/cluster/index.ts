@@ -34,7 +34,6 @@ export { deriveStateChangeEvents } from './state-change-events.ts';
 export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';
-export * from './wording/activity.ts';
 export * from './wording/event-list.ts';
 export * from './wording/plural.ts';
 export * from './wording/primary-change.ts';

@@ -1,10 +1,9 @@
 // The dashboard's client for the cluster's HTTP API.
 
+import type { ActivityResponse, StopRequest } from '@understudy/core/activity';
 import type { ClusterEvent } from '@understudy/core/cluster';
 import { createParser, type EventSourceMessage } from 'eventsource-parser';
 import type {
-  ActivityAction,
-  ActivityResponse,
   ErrorResponse,
   OperationPlanResponse,
   ResourceUsageResponse,
@@ -71,15 +70,15 @@ export async function fetchStatementStatistics(token: string): Promise<Statement
 }
 
 /** Has no timeout of its own: the server limits its waits for the routers and the members. */
-export async function fetchActivity(): Promise<ActivityResponse> {
-  return (await parseResponse(await send('activity', {}))) as ActivityResponse;
+export async function fetchActivity(query: Record<string, string>): Promise<ActivityResponse> {
+  return (await parseResponse(await send(`activity?${new URLSearchParams(query)}`, {}))) as ActivityResponse;
 }
 
-export async function stopActivity(action: ActivityAction, id: string): Promise<OperationOutcome> {
+export async function stopActivity(body: StopRequest): Promise<OperationOutcome> {
   const request = {
     method: 'POST',
     headers: { 'content-type': 'application/json' },
-    body: JSON.stringify({ action, id }),
+    body: JSON.stringify(body),
   };
   return (await parseResponse(await send('activity', request))) as OperationOutcome;
 }

@@ -41,6 +41,17 @@ export function ActiveDialog(): JSX.Element | null {
   }
 }
 
+/** The page of a proxy for external servers. */
+export function ClientsPage(): JSX.Element {
+  return (
+    <div class="wide" role="main">
+      <h1>Understudy proxy</h1>
+      <ActivityPanel />
+      <ActiveDialog />
+    </div>
+  );
+}
+
 /** With up to this many members, the topology diagram fits beside the events panel or the tour. */
 const MAX_MEMBERS_SIDE_BY_SIDE = 4;
 

@@ -34,7 +34,8 @@ export function UnlockDialog({
       )}
       <p>
         Enter the cluster's token. It is the value of <code>token</code> in <code>secrets.json</code> in the data
-        directory. The dashboard link that <code>understudy up</code> prints in a terminal already contains it.
+        directory. The dashboard link that <code>understudy up</code> prints in a terminal already contains it. A proxy
+        for external servers has the <code>UNDERSTUDY_TOKEN</code> with which it was started.
       </p>
       <form onSubmit={unlock}>
         <label class="field">

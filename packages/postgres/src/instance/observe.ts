@@ -1,6 +1,7 @@
 // Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent
 // builds the report that it sends to the other members from this observation.
 
+import { STARTUP_PROCESS_SQL } from '@understudy/core/activity';
 import {
   isPersistentLogicalSlot,
   type Lsn,
@@ -23,7 +24,7 @@ import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts
 import { readTimelineHistory, summarizeHistoryFiles } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
 import { endsWithRecordFragment } from '../formats/wal-reader.ts';
-import { parseStartupProcess, STARTUP_PROCESS_SQL, type StartupProcess } from './replay-wait.ts';
+import { parseStartupProcess, type StartupProcess } from './replay-wait.ts';
 import { buildReplicationSlotsQuery, parseSlotRows } from './slots.ts';
 
 /** The fields of an observation that primaries and replicas have in common. */

@@ -3,7 +3,6 @@
 import type { ReplayConflict } from '@understudy/core/failover';
 import { pollUntil, trySignal } from '@understudy/os';
 import type { QueryRow } from '../client/connection.ts';
-import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 
 const EXIT_WAIT = { intervalMs: 2, timeoutMs: 250 };
 
@@ -14,23 +13,6 @@ export interface StartupProcess {
   readonly waitsForWal: boolean;
   readonly conflict: ReplayConflict | null;
 }
-
-/**
- * A transaction without a snapshot comes last, but counts: replay waits for the end of each transaction that had an old
- * snapshot when the conflict began (ResolveRecoveryConflictWithSnapshot in standby.c). PostgreSQL 19 has renamed the
- * wait event BufferPin to BufferCleanup. pg_blocking_pids() returns nothing for the startup process.
- */
-export const STARTUP_PROCESS_SQL: string = `SELECT pid, wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream') AS waits_for_wal,
-    wait_event_type = 'Lock' AS is_lock,
-    CASE WHEN wait_event_type = 'Lock' OR wait_event IN ('RecoveryConflictSnapshot', 'RecoveryConflictTablespace', 'BufferPin', 'BufferCleanup') THEN (
-      SELECT pg_catalog.string_agg(a.pid::pg_catalog.text, ',' ORDER BY a.backend_xmin IS NULL, a.xact_start)
-      FROM ${STAT_ACTIVITY_SQL} a
-      WHERE CASE WHEN s.wait_event_type = 'Lock' THEN a.backend_type <> 'parallel worker' AND a.pid IN (
-          SELECT held.pid FROM pg_catalog.pg_lock_status() wanted JOIN pg_catalog.pg_lock_status() held USING (locktype, database, relation)
-          WHERE wanted.pid = s.pid AND NOT wanted.granted AND held.granted AND held.pid <> s.pid)
-        ELSE a.backend_type = 'client backend' AND a.state <> 'idle' AND a.pid <> pg_catalog.pg_backend_pid() END
-    ) END AS blockers
-  FROM ${STAT_ACTIVITY_SQL} s WHERE backend_type = 'startup'`;
 
 /** Parses the row of `STARTUP_PROCESS_SQL`. A primary returns none. */
 export function parseStartupProcess(row: QueryRow | undefined): StartupProcess | null {

@@ -1,4 +1,4 @@
-// Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools`, `stats` and `reads`.
+// Row types and formatting of the admin tables `SHOW understudy.servers`, `pools`, `stats` and `reads`.
 
 import {
   describeRouteReason,
@@ -9,36 +9,7 @@ import {
   summarizeReads,
   sumReadRoutes,
 } from '@understudy/core/routing';
-import type { RouterTableName } from '@understudy/core/sql';
-import type { ClientActivity, LocalStatementResult, PoolStatsRow } from '@understudy/router';
-
-/** One row of `SHOW understudy.clients`. */
-export interface ClientTableRow {
-  readonly user: string;
-  readonly database: string;
-  readonly applicationName: string;
-  /** `address:port`. */
-  readonly clientAddress: string;
-  readonly tls: boolean;
-  /** How long the client has been connected. */
-  readonly connectedMs: number;
-  readonly state: ClientActivity | 'replication';
-  /** The server that ran the last statement, and the reason it was chosen. Empty before the first statement. */
-  readonly lastRoute: string;
-  /** The kinds of state that keep the client on its connection to the primary. */
-  readonly pins: readonly string[];
-  /** The worker that serves the client, numbered from 1. */
-  readonly worker: number;
-}
-
-/** The client that has a backend to itself at the moment, for `understudy activity list`. */
-export interface BackendClient {
-  readonly member: string;
-  readonly pid: number;
-  /** `address:port`. */
-  readonly address: string;
-  readonly application: string;
-}
+import type { LocalStatementResult, PoolStatsRow } from '@understudy/router';
 
 /** One row of `SHOW understudy.servers`. */
 export interface ServerTableRow {
@@ -51,62 +22,31 @@ export interface ServerTableRow {
 
 /** The row type of each table, before formatting. */
 export interface AdminRowByTable {
-  readonly clients: ClientTableRow;
   readonly servers: ServerTableRow;
   readonly pools: PoolStatsRow;
   readonly stats: readonly [name: string, value: number];
   readonly reads: ReadRouteStats;
 }
 
+/** The tables that have the rows of one proxy. */
+export type WorkerTableName = keyof AdminRowByTable;
+
 /** Functions that produce one worker's rows for each table on demand. */
-export type AdminRowProviders = { readonly [T in RouterTableName]: () => Iterable<AdminRowByTable[T]> };
+export type AdminRowProviders = { readonly [T in WorkerTableName]: () => Iterable<AdminRowByTable[T]> };
 
 /**
  * Combines the rows from all workers into the result of `SHOW understudy.<table>`.
  *
- * @param viewerRoles The roles whose privileges the viewer has. As in pg_stat_activity, the address, age and activity
- *   of a session are null unless these include the session's user or pg_read_all_stats (HAS_PGSTAT_PERMISSIONS in
- *   pgstatfuncs.c).
+ * @param maySee The details of a row are null unless this accepts the row's role.
  */
 export function formatAdminTable(
-  table: RouterTableName,
-  rowsByWorker: readonly (readonly AdminRowByTable[RouterTableName][])[],
-  viewerRoles: ReadonlySet<string>,
+  table: WorkerTableName,
+  rowsByWorker: readonly (readonly AdminRowByTable[WorkerTableName][])[],
+  maySee: (role: string) => boolean,
 ): LocalStatementResult {
   const detailsOf = (user: string, values: readonly string[]): readonly (string | null)[] =>
-    viewerRoles.has(user) || viewerRoles.has('pg_read_all_stats') ? values : values.map(() => null);
+    maySee(user) ? values : values.map(() => null);
   switch (table) {
-    case 'clients':
-      return toShowResult(
-        [
-          'user',
-          'database',
-          'application_name',
-          'from',
-          'tls',
-          'connected_s',
-          'state',
-          'last_route',
-          'worker',
-          'pinned_by',
-        ],
-        (rowsByWorker as readonly ClientTableRow[][])
-          .flat()
-          .map(c => [
-            c.user,
-            c.database,
-            c.applicationName,
-            ...detailsOf(c.user, [
-              c.clientAddress,
-              c.tls ? 'on' : 'off',
-              formatSeconds(c.connectedMs),
-              c.state,
-              c.lastRoute,
-            ]),
-            String(c.worker),
-            ...detailsOf(c.user, [c.pins.join(', ')]),
-          ]),
-      );
     case 'servers':
       return toShowResult(
         ['member', 'role', 'address', 'timeline', 'reads'],
@@ -186,8 +126,6 @@ function mergeByKey<T>(items: readonly T[], key: (item: T) => string, combine: (
   }
   return [...merged.values()];
 }
-
-const formatSeconds = (ms: number): string => (ms / 1000).toFixed(1);
 
 function toShowResult(columns: readonly string[], rows: LocalStatementResult['rows']): LocalStatementResult {
   return { columns, rows, tag: 'SHOW' };

@@ -139,7 +139,7 @@ export class ClientAcceptor {
    * A peer's key is derived from the router's password, so a wrong one counts as a failed login of the router's role.
    */
   async #loginPeer(plainSocket: Socket, host: string): Promise<AcceptResult> {
-    const { router, peers, discoveredPeers } = this.#options;
+    const { router, name, peers } = this.#options;
     const { user } = router;
     const refuse = (error: Error, socket = plainSocket): AcceptResult => ({
       kind: 'refused',
@@ -148,7 +148,7 @@ export class ClientAcceptor {
       error,
     });
     const isBlocked = (): boolean => this.#throttle.isBlocked(host, user, performance.now());
-    if (peers.length + discoveredPeers.length === 0) return refuse(protocolViolationError('this proxy has no peers'));
+    if (name === null && peers.length === 0) return refuse(protocolViolationError('this proxy has no peers'));
     if (isBlocked()) return refuse(tooManyFailedLoginsError());
     // The handshake shows its result at once, so the delay for earlier failures comes first.
     await sleep(this.#throttle.getDelayMs(host, user, performance.now()));

@@ -26,9 +26,15 @@ interface PrimaryLogin {
 
 const [AUTHENTICATION, BACKEND_KEY_DATA, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x4b, 0x44, 0x5a];
 
+export interface WalSender {
+  readonly cancelKey: BackendCancelKey | null;
+  /** Cancels the running command. */
+  cancel(): Promise<void>;
+}
+
 /**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves once the pipe is set up, to a
- * function that cancels the running command. Rejects with LoginRefused or the socket's error.
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves once the pipe is set up, to
+ * the walsender. Rejects with LoginRefused or the socket's error.
  *
  * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover.
  * It closes together with the connection to the primary.
@@ -41,12 +47,12 @@ export async function pipeReplicationClientToPrimary(
     readonly buffered: Buffer;
     readonly isPrimaryStopping: () => boolean;
   },
-): Promise<() => Promise<void>> {
+): Promise<WalSender> {
   const { client, buffered } = request;
-  const { server, messagesForClient, cancel } = await logIn(request);
+  const { server, messagesForClient, walSender } = await logIn(request);
   if (client.destroyed) {
     server.destroy();
-    return cancel;
+    return walSender;
   }
   const toServer = new Transform({
     transform: (chunk: Buffer, _encoding, forward) => {
@@ -74,7 +80,7 @@ export async function pipeReplicationClientToPrimary(
     socket.on('error', () => socket.destroy());
     socket.on('close', () => peerSocket.destroy());
   }
-  return cancel;
+  return walSender;
 }
 
 /** Returns the slot's name if the chunk begins with a Query message that starts logical replication. */
@@ -115,7 +121,7 @@ async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<vo
 /** `messagesForClient` has everything after authentication: parameters, the cancel key and ReadyForQuery. */
 async function logIn(
   request: PrimaryLogin,
-): Promise<{ server: Socket; messagesForClient: readonly Buffer[]; cancel: () => Promise<void> }> {
+): Promise<{ server: Socket; messagesForClient: readonly Buffer[]; walSender: WalSender }> {
   const address = request.server;
   const plainSocket = dialServer(address, request.credential);
   const timer = setTimeout(
@@ -136,7 +142,7 @@ async function logIn(
       const key = login.cancelKey;
       if (key) await sendCancelRequest({ address, tls: request.tls, key }, request.timeoutMs, () => undefined);
     };
-    return { server, messagesForClient, cancel };
+    return { server, messagesForClient, walSender: { cancelKey: login.cancelKey, cancel } };
   } catch (error) {
     plainSocket.destroy();
     throw error;

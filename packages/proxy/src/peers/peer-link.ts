@@ -5,6 +5,7 @@ import { connect as connectTls } from 'node:tls';
 import type { Address } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { readNextSocketChunk } from '@understudy/router';
+import type { ClientsRequest, ClientsResponse } from '../activity/sources.ts';
 import type { ProxyOptions } from '../options.ts';
 import {
   derivePeerKey,
@@ -13,6 +14,7 @@ import {
   PEER_NEEDS_CERTIFICATE,
   PEER_PREAMBLE,
   PEER_TLS_OPTIONS,
+  type PeerClientsRequest,
   type PeerRequest,
   receiveMessages,
   sendMessage,
@@ -63,11 +65,17 @@ export function connectToPeer(
   return { socket, authenticated };
 }
 
+interface PeerAnswer {
+  readonly id: number;
+  readonly user?: unknown;
+  readonly response?: ClientsResponse | null;
+}
+
 /** The requests on one connection. After a failure the connection is closed for good, and its requests are rejected. */
 export class PeerLink {
   readonly #connection: PeerConnection;
   readonly #onClose: () => void;
-  readonly #pending = new Map<number, (result: string | null | Error) => void>();
+  readonly #pending = new Map<number, (result: PeerAnswer | Error) => void>();
   #lastId = 0;
   #isClosed = false;
 
@@ -78,14 +86,21 @@ export class PeerLink {
     connection.socket.on('timeout', () => this.close(new Error('it is idle')));
     connection.socket.on('close', () => this.close(new Error('it closed the connection')));
     void connection.authenticated.then(socket =>
-      receiveMessages<{ id: number; user: unknown }>(socket, ({ id, user }) =>
-        this.#pending.get(id)?.(typeof user === 'string' ? user : null),
-      ),
+      receiveMessages<PeerAnswer>(socket, answer => this.#pending.get(answer.id)?.(answer)),
     );
   }
 
   /** Resolves to the client's role, or to null if the peer has no such client. */
-  ask(request: PeerRequest): Promise<string | null> {
+  async ask(request: PeerRequest): Promise<string | null> {
+    const { user } = await this.#send(request);
+    return typeof user === 'string' ? user : null;
+  }
+
+  async askClients(request: ClientsRequest): Promise<ClientsResponse | null> {
+    return (await this.#send({ kind: 'clients', request })).response ?? null;
+  }
+
+  #send(request: PeerRequest | PeerClientsRequest): Promise<PeerAnswer> {
     if (this.#pending.size >= MAX_PENDING_REQUESTS) return Promise.reject(new Error('too many requests are waiting'));
     const id = ++this.#lastId;
     void this.#connection.authenticated.then(socket => sendMessage(socket, { id, ...request }));

@@ -10,6 +10,7 @@
 import { createHash, pbkdf2Sync } from 'node:crypto';
 import type { Socket } from 'node:net';
 import type { ClientSignal } from '@understudy/router';
+import type { ClientsRequest } from '../activity/sources.ts';
 
 /** Has the form of an SSLRequest, with a code that PostgreSQL does not use. */
 export const PEER_PREAMBLE: Buffer = Buffer.from('0000000804d27573', 'hex');
@@ -18,7 +19,8 @@ export const PEER_NEEDS_CERTIFICATE: Buffer = Buffer.from('C');
 export const PEER_TLS_OPTIONS = { minVersion: 'TLSv1.3' } as const;
 /** The most requests that may be unanswered on one connection. */
 export const MAX_PENDING_REQUESTS = 1000;
-const MAX_LINE_LENGTH = 4096;
+/** A page of clients fits, even if each character of their statements needs an escape. */
+const MAX_LINE_LENGTH = 2 * 1024 * 1024;
 export const STOPPING = { kind: 'stopping' } as const;
 
 /** Concerns only the clients of the proxy that receives it, and is never passed on again. */
@@ -26,6 +28,12 @@ export type PeerRequest =
   /** `secret` is in base64. */
   | { readonly kind: 'cancel'; readonly processId: number; readonly secret: string }
   | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
+
+/** Members send this too. Its answer has a `response` instead of a `user`. */
+export interface PeerClientsRequest {
+  readonly kind: 'clients';
+  readonly request: ClientsRequest;
+}
 
 export interface PeerKey {
   /** Tells the other side which key to use, because the password may be changing. */

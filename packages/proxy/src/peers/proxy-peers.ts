@@ -7,7 +7,8 @@ import { lookup } from 'node:dns/promises';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { type Address, formatAddress, parseAddress } from '@understudy/core/routing';
-import type { ProxyOptions } from '../options.ts';
+import type { RouterSource } from '../activity/sources.ts';
+import type { PeerAddress, ProxyOptions } from '../options.ts';
 import type { WorkerContext } from '../workers/worker-context.ts';
 import { connectToPeer, PeerLink } from './peer-link.ts';
 import { type PeerRequest, STOPPING, sendMessage } from './peer-protocol.ts';
@@ -58,6 +59,27 @@ export class ProxyPeers {
       this.askStoppingPeers(request),
       this.#askThroughOtherWorkers(request),
     ]).catch((error: Error) => this.#warn(error.message));
+  }
+
+  /** Returns the peers as sources for the list of clients. A name that does not resolve is a source that fails. */
+  async listRouters(): Promise<readonly RouterSource[]> {
+    const toSource = ({ name, ...address }: PeerAddress): RouterSource => ({
+      name: name ?? formatAddress(address),
+      ask: async request => {
+        const response = await this.#getLink(formatAddress(address), address).askClients(request);
+        // A proxy that listens only on loopback has an address that leads elsewhere from another machine.
+        if (response && response.proxy !== (name ?? response.proxy))
+          throw new Error(`another proxy is at ${formatAddress(address)}`);
+        return response;
+      },
+    });
+    const configured = this.#options.peers.map(name =>
+      this.#resolve(name).then(
+        addresses => addresses.map(toSource),
+        (error: Error) => ({ name, ask: () => Promise.reject(error) }),
+      ),
+    );
+    return [...this.#options.discoveredPeers.map(toSource), ...(await Promise.all(configured)).flat()];
   }
 
   /** Like `ask`, but only for the stopping peers that have connected to this worker. */

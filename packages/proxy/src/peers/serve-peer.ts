@@ -2,6 +2,7 @@
 
 import type { Socket } from 'node:net';
 import { createSecureContext, TLSSocket, type TlsOptions } from 'node:tls';
+import type { RouterSource } from '../activity/sources.ts';
 import type { ClientRegistry } from '../client-registry.ts';
 import type { ProxyOptions } from '../options.ts';
 import {
@@ -9,6 +10,7 @@ import {
   MAX_PENDING_REQUESTS,
   PEER_ACCEPTED,
   PEER_TLS_OPTIONS,
+  type PeerClientsRequest,
   type PeerRequest,
   receiveMessages,
   STOPPING,
@@ -44,30 +46,37 @@ export function authenticatePeer(
   });
 }
 
-export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'>;
+export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'> & Pick<RouterSource, 'ask'>;
 
 /**
- * Answers each request with the role of the client that it names, or with null if this proxy has no such client. If the
+ * Answers each signal with the role of the client that it names, or with null if this proxy has no such client. If the
  * peer says that it is stopping, leaves the socket to `onStopping`.
  */
 export function servePeer(socket: Socket, clients: PeerClients, onStopping: () => void): void {
   let pendingCount = 0;
-  const answer = (request: PeerRequest): Promise<string | null> =>
-    request.kind === 'cancel'
-      ? clients.cancel({ processId: request.processId, secret: Buffer.from(request.secret, 'base64') })
-      : clients.signal(request.processId, request.signal);
-  receiveMessages<(PeerRequest & { readonly id: number }) | typeof STOPPING>(socket, request => {
+  const answer = async (request: PeerRequest | PeerClientsRequest): Promise<object> => {
+    switch (request.kind) {
+      case 'cancel':
+        return { user: await clients.cancel({ ...request, secret: Buffer.from(request.secret, 'base64') }) };
+      case 'signal':
+        return { user: await clients.signal(request.processId, request.signal) };
+      case 'clients':
+        return { response: await clients.ask(request.request) };
+      default:
+        throw new Error('the peer has sent no request');
+    }
+  };
+  receiveMessages<((PeerRequest | PeerClientsRequest) & { readonly id: number }) | typeof STOPPING>(socket, request => {
     if (request.kind === STOPPING.kind) {
       socket.removeAllListeners('data');
       return onStopping();
     }
-    if (request.kind !== 'cancel' && request.kind !== 'signal') throw new Error('the peer has sent no request');
     if (++pendingCount > MAX_PENDING_REQUESTS || socket.writableLength > MAX_PENDING_REQUESTS * 1024)
       throw new Error('the peer has sent too many requests');
     answer(request).then(
-      user => {
+      fields => {
         pendingCount -= 1;
-        sendMessage(socket, { id: request.id, user });
+        sendMessage(socket, { id: request.id, ...fields });
       },
       () => socket.destroy(),
     );

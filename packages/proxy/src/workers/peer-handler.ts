@@ -1,6 +1,7 @@
 // Handles the requests and notifications that a proxy worker receives from the other workers.
 
 import type { SessionContext } from '@understudy/router';
+import type { RouterSource } from '../activity/sources.ts';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
 import type { ClientRegistry } from '../client-registry.ts';
@@ -19,6 +20,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #adminConsole: AdminConsole;
   readonly #acceptor: ClientAcceptor;
   readonly #peers: ProxyPeers;
+  readonly #askClients: RouterSource['ask'];
 
   constructor(
     clients: ClientRegistry,
@@ -26,22 +28,22 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     adminConsole: AdminConsole,
     acceptor: ClientAcceptor,
     peers: ProxyPeers,
+    askClients: RouterSource['ask'],
   ) {
     this.#clients = clients;
     this.#context = context;
     this.#adminConsole = adminConsole;
     this.#acceptor = acceptor;
     this.#peers = peers;
+    this.#askClients = askClients;
   }
 
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
     switch (request.kind) {
       case 'table':
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
-      case 'backend-clients':
-        return { kind: 'backend-clients', clients: this.#clients.listBackendClients() };
-      case 'terminate':
-        return { kind: 'terminate', clients: this.#clients.terminate(request.filter) };
+      case 'clients':
+        return { kind: 'clients', response: await this.#askClients(request.request) };
       case 'role':
         return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
       case 'signal':

@@ -1,19 +1,17 @@
 // Defines what a proxy worker shares with the other workers, and the messages that they exchange.
 
-import type { ClientFilter } from '@understudy/core/cluster';
-import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
 import { type RouterWorker, SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
-import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
+import type { ClientsRequest, ClientsResponse } from '../activity/sources.ts';
+import type { AdminRowByTable, WorkerTableName } from '../admin/tables.ts';
 import type { PeerRequest } from '../peers/peer-protocol.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */
 export type WorkerPeerRequest =
-  | { readonly kind: 'table'; readonly table: RouterTableName }
-  | { readonly kind: 'backend-clients' }
-  | { readonly kind: 'terminate'; readonly filter: ClientFilter }
+  | { readonly kind: 'table'; readonly table: WorkerTableName }
+  | { readonly kind: 'clients'; readonly request: ClientsRequest }
   /** Asks how many clients are logged in as this PostgreSQL role. */
   | { readonly kind: 'role'; readonly user: string }
   /**
@@ -26,10 +24,9 @@ export type WorkerPeerRequest =
 
 export type WorkerPeerResponse =
   | { readonly kind: 'signal' | 'cancel' | 'stopping-peers'; readonly user: string | null }
-  | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
-  | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
-  | { readonly kind: 'role'; readonly clients: number }
-  | { readonly kind: 'terminate'; readonly clients: number };
+  | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[WorkerTableName][] }
+  | { readonly kind: 'clients'; readonly response: ClientsResponse | null }
+  | { readonly kind: 'role'; readonly clients: number };
 
 /** A one-way message from one worker to all others. */
 export type WorkerPeerNotification =

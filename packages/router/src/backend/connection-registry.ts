@@ -43,6 +43,11 @@ export class ConnectionRegistry {
     return connection;
   }
 
+  /** Includes the connections whose backend has yet to exit. */
+  listBackends(): BackendConnection[] {
+    return [...this.#roles.keys()].filter(connection => connection instanceof BackendConnection);
+  }
+
   onTopology(topology: Topology): void {
     this.#topology = topology;
     if (topology.primary.kind === 'open' && topology.term !== this.#writableSince.term)

@@ -10,6 +10,8 @@ export interface LocalStatementResult {
   /** The type of all columns, if it is not text. */
   readonly type?: { readonly oid: number; readonly size: number };
   readonly rows: readonly (readonly (string | null)[])[];
+  /** Encoded rows and notices, which follow `rows`. */
+  readonly messages?: readonly Buffer[];
   /** Empty for an empty query. */
   readonly tag: string;
 }
@@ -59,10 +61,16 @@ export function writeLocalResponse(
   }
 }
 
-export function encodeResult({ columns, type, rows, tag }: LocalStatementResult): EncodedStatementResult {
+export function encodeResult({
+  columns,
+  type,
+  rows,
+  messages = EMPTY_LIST,
+  tag,
+}: LocalStatementResult): EncodedStatementResult {
   const completion = tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(tag);
   return {
     rowDescription: columns.length > 0 ? backend.encodeRowDescription(columns, type) : null,
-    execution: Buffer.concat([...rows.map(row => backend.encodeDataRow(row)), completion]),
+    execution: Buffer.concat([...rows.map(row => backend.encodeDataRow(row)), ...messages, completion]),
   };
 }

@@ -296,6 +296,10 @@ class Progress {
     this.#heldSinceMs ??= nowMs;
   }
 
+  get isHeld(): boolean {
+    return this.#heldSinceMs !== null;
+  }
+
   /** Returns when the wait for a primary began, or null if the request has not waited since the last call. */
   endHold(): number | null {
     const sinceMs = this.#heldSinceMs;

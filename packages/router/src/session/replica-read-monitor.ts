@@ -11,6 +11,11 @@ import { TICK_MS } from '../stats/background-timer.ts';
 
 type Components = SessionComponents<'state' | 'inFlight' | 'backends' | 'earlyBegin'>;
 
+interface MonitoredSession {
+  readonly components: Components;
+  onTick(nowMs: number): void;
+}
+
 /** Returns the processes that wait for a table, each with the replay position if more WAL has arrived. */
 const LOCK_WAITS_SQL = `SELECT CASE WHEN pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn() THEN pg_last_wal_replay_lsn() END, pid
   FROM pg_locks WHERE locktype = 'relation' AND NOT granted`;
@@ -31,11 +36,11 @@ interface LockWaits {
 export class ReplicaReadMonitor {
   readonly stop: () => void;
   readonly #context: SessionContext;
-  readonly #sessions: Iterable<{ readonly components: Components }>;
+  readonly #sessions: Iterable<MonitoredSession>;
   #lockWaits: ReadonlyMap<MemberId, LockWaits> = new Map();
   readonly #lastWorkingAtMs = new WeakMap<InFlightRequest, number>();
 
-  constructor(context: SessionContext, sessions: Iterable<{ readonly components: Components }>) {
+  constructor(context: SessionContext, sessions: Iterable<MonitoredSession>) {
     this.#context = context;
     this.#sessions = sessions;
     this.stop = context.timer.repeat(() => this.#sweep());
@@ -43,8 +48,11 @@ export class ReplicaReadMonitor {
 
   async #sweep(): Promise<void> {
     const { freshness, stats, timer } = this.#context;
-    const cutoffMs = performance.now() - TICK_MS;
-    for (const { components } of this.#sessions) {
+    const nowMs = performance.now();
+    const cutoffMs = nowMs - TICK_MS;
+    for (const session of this.#sessions) {
+      const { components } = session;
+      session.onTick(nowMs);
       components.earlyBegin.sweep();
       this.#enforceStatementTimeout(components);
       if (components.inFlight.size > 0 || components.state.status !== 'I') timer.recordActivity();

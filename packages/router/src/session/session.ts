@@ -7,9 +7,16 @@ import { describeRouteReason, MIN_UPLOAD_BYTES, recordDuration } from '@understu
 import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
-import { internalError, protocolViolationError, RouterFailure } from '../errors.ts';
+import {
+  internalError,
+  protocolViolationError,
+  RouterFailure,
+  terminatedDuringRequestError,
+  terminatedError,
+} from '../errors.ts';
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
@@ -47,6 +54,7 @@ import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import { ConnectionReleaser } from './connection-releaser.ts';
+import { describeSession, type SessionDescription, type SessionHistory } from './describe-session.ts';
 import { RequestDispatcher } from './dispatcher.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 
@@ -90,6 +98,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #isProcessingQueue = false;
   #ended = false;
   #requestCount = 0;
+  readonly #history: SessionHistory = {
+    requestAtMs: 0,
+    activeAtMs: performance.now(),
+    transaction: null,
+    transactionAtMs: 0,
+    texts: EMPTY_LIST,
+  };
   /** The size of the input since the last {@link #freeFinishedRequests}. */
   #receivedBytes = 0;
   /** The size of the prepared statements at that time. */
@@ -138,6 +153,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),
       recordRoute: (request, member, reason, connection) => {
         const route = state.recordRoute(member, reason);
+        this.#history.texts = request.texts;
         const heldSinceMs = request.progress.endHold();
         if (heldSinceMs !== null) recordDuration(context.stats.holds, performance.now() - heldSinceMs);
         if (request.destination === 'replica' && state.isTransactionWritable) {
@@ -243,6 +259,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   onRequest(request: ClientRequest): void {
     this.#dispatcher.onRequestArrived();
     this.#requestCount += 1;
+    this.#history.requestAtMs = this.#history.activeAtMs = request.arrivedAtMs;
     this.#components.context.timer.recordActivity();
     this.#components.queue.enqueue(request);
     if (this.#waiter.isWaiting && isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
@@ -340,6 +357,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#isProcessingQueue = false;
     const { context, state, inFlight, snapshots, backends, earlyBegin } = this.#components;
     if (state.status === 'I') earlyBegin.end();
+    if (state.transaction !== this.#history.transaction) {
+      this.#history.transaction = state.transaction;
+      if (state.transaction !== null) this.#history.transactionAtMs = this.#history.requestAtMs;
+    }
     if (context.replayGate.sessions.has(state) && !mustRetakeLocks(state)) context.replayGate.leave(state);
     if (!this.#waiter.isWaiting) snapshots.releaseIfUnused();
     if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
@@ -355,6 +376,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (queue.size > 0 || this.#dispatcher.hasRequestInFlight || !this.#scanner.atBoundary) return;
     if (!this.#reader.forgetRequests(state.status !== 'I')) return;
     this.#dispatcher.forgetRequests();
+    this.#history.texts = this.#history.texts
+      .slice(-1)
+      .filter(({ fingerprint }) => fingerprint.length < MAX_IDLE_REQUEST_BYTES);
     context.uploads.release(this);
     context.garbageCollector.recordFreed(this.#receivedBytes);
     context.garbageCollector.recordFreed(this.#statementBytes - this.#reader.statementBytes);
@@ -469,6 +493,27 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
+  /** Call this at each tick of the router's timer, so that the time of a long statement does not count as idle. */
+  onTick(nowMs: number): void {
+    if (this.activity === 'active') this.#history.activeAtMs = nowMs;
+  }
+
+  describe(nowMs: number): SessionDescription {
+    const running = this.#dispatcher.runningRequest;
+    const work = {
+      request: running?.request ?? this.#components.queue.head,
+      isRunning: running !== null,
+      waitsForClient: this.waitsForClient || this.#socket.writableNeedDrain,
+      waitsForUpload: this.#isUploadWaiting,
+    };
+    return describeSession(this.#components, this.#history, this.activity === 'active' ? work : null, nowMs);
+  }
+
+  /** Undefined until the login is complete. */
+  get applicationName(): string | undefined {
+    return this.#components.client.parameters.get('application_name');
+  }
+
   /** Visits the connections that this client has to itself. */
   forEachBackend(visit: (connection: BackendConnection) => void): void {
     this.#components.backends.forEach(visit);
@@ -505,6 +550,22 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.end();
   }
 
+  /**
+   * Ends the session as pg_terminate_backend does. Its backends exit, and do not finish their statements as they would
+   * for a client that has left: an abandoned ALTER TABLE would stay in its lock queue, and commit later.
+   */
+  terminate(): void {
+    if (this.#ended) return;
+    const held: BackendConnection[] = [];
+    this.forEachBackend(connection => held.push(connection));
+    for (const connection of held) this.#components.backends.detach(connection);
+    this.#components.client.add(
+      (this.mayHaveCommitted ? terminatedDuringRequestError() : terminatedError()).toErrorResponse(),
+    );
+    this.#close(false);
+    for (const connection of held) if (!connection.isLost) connection.abort();
+  }
+
   get user(): PoolUser {
     return this.#components.backends.user;
   }
@@ -518,7 +579,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   end(): void {
-    if (this.#ended) return;
+    if (!this.#ended) this.#close(true);
+  }
+
+  #close(letsCommitFinish: boolean): void {
     this.#ended = true;
     // Nothing may follow a FATAL error, so the socket ends before the waiting request is cancelled.
     this.#components.client.flush();
@@ -543,7 +607,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       connection.flush();
       // Close the connection even if all responses have arrived. A request without its Sync is an open implicit
       // transaction, which the next client's Sync would commit.
-      if (mayBeCommitting) connection.discard(new Error('the client is gone'));
+      if (mayBeCommitting && letsCommitFinish) connection.discard(new Error('the client is gone'));
       else connection.abort();
       this.#components.backends.detach(connection);
     }

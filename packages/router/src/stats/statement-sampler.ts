@@ -6,7 +6,7 @@ import {
   type RouteReason,
   type StatementSample,
 } from '@understudy/core/routing';
-import { removeStringConstants } from '@understudy/core/sql';
+import { replaceConstants } from '@understudy/core/sql';
 
 /** Maximum number of statements in one sample. */
 export const MAX_SAMPLED_STATEMENTS = 40;
@@ -69,11 +69,8 @@ export class StatementSampler {
   }
 }
 
-/**
- * Returns a fingerprint (a statement's normalized text) for display: truncated, and without the string constants that
- * the fingerprints of utility commands keep.
- */
+/** Returns a fingerprint (a statement's normalized text) for display: truncated, and without constants. */
 export function formatStatementFingerprint(fingerprint: Uint8Array): string {
-  const text = removeStringConstants(fingerprint.subarray(0, MAX_TEXT_BYTES));
+  const text = replaceConstants(fingerprint.subarray(0, MAX_TEXT_BYTES));
   return fingerprint.length > MAX_TEXT_BYTES ? `${text}…` : text;
 }

@@ -18,7 +18,10 @@ const WITH_FIXED_PATH = [
   'postgres/',
   'server/',
   // pool/internal-connection.ts sets it.
+  'core/src/activity/',
   'core/src/sql/catalog/',
+  'proxy/src/activity/',
+  'proxy/src/admin/server-source.ts',
   'router/src/catalog/result-type-check.ts',
   'router/src/freshness/commit-visibility.ts',
   'router/src/freshness/position-monitor.ts',

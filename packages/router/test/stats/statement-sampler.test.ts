@@ -44,11 +44,11 @@ describe('StatementSampler', () => {
     const counts = [0, 0, 0, 0];
     for (let round = 0; round < 200; round++) {
       sampler.setActive(true);
-      for (let i = 0; i < 400; i++) sampler.record(completed(String(Math.floor(i / 100))));
+      for (let i = 0; i < 400; i++) sampler.record(completed(`q${Math.floor(i / 100)}`));
       const sample = sampler.takeSample(0)!;
       expect(sample.statements).toHaveLength(MAX_SAMPLED_STATEMENTS);
       expect(sample.seen).toBe(400);
-      for (const { text } of sample.statements) counts[Number(text)]! += 1;
+      for (const { text } of sample.statements) counts[Number(text[1])]! += 1;
     }
     // 2000 from each quarter are expected. Without random replacement, all 8000 would come from the first.
     for (const count of counts) expect(count).toBeGreaterThan(1700);
@@ -66,12 +66,12 @@ describe('StatementSampler', () => {
 });
 
 it.each([
-  ["create role r password 'hidden' login", "create role r password '' login"],
-  ["alter role r password E'hid\\'den'", "alter role r password ''"],
-  ['alter role r password "hidden"', "alter role r password ''"],
-  ["do $x$ alter role r password 'hidden' $x$", "do ''"],
-  [`create subscription s connection e'password=hidden${' '.repeat(500)}'`, "create subscription s connection ''…"],
+  ["create role r password 'hidden' login", 'create role r password $1 login'],
+  ["alter role r password E'hid\\'den'", 'alter role r password $1'],
+  ['alter role r password "hidden"', 'alter role r password $1'],
+  ["do $x$ alter role r password 'hidden' $x$", 'do $1'],
+  [`create subscription s connection e'password=hidden${' '.repeat(500)}'`, 'create subscription s connection $1…'],
   ['select "é" from t where a = $1', 'select "é" from t where a = $1'],
-])('displays %s without string constants', (fingerprint, shown) => {
+])('displays %s without constants', (fingerprint, shown) => {
   expect(formatStatementFingerprint(Buffer.from(fingerprint))).toBe(shown);
 });

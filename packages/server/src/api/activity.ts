@@ -1,42 +1,69 @@
-// The HTTP routes for running statements. The list needs the token too, because it reveals what an application does.
+// The HTTP routes for the list of clients. The list needs the token too, because it reveals what an application does.
 
-import { type ClientFilter, MAX_NAME_BYTES } from '@understudy/core/cluster';
+import type { ClientFilter, StopRequest } from '@understudy/core/activity';
+import { MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade } from './facade.ts';
-import { createOperationGuards, readBody, timeoutMsSchema } from './operations.ts';
-import type { ActivityAction } from './types.ts';
+import { createOperationGuards, readBody, timeoutMsSchema, validateRequest } from './operations.ts';
 
-const nameSchema = z.string().min(1).max(MAX_NAME_BYTES).optional();
+const MAX_IDS = 1000;
+const name = z.string().min(1).max(MAX_NAME_BYTES).optional();
+const names = {
+  application: z.string().max(200).optional(),
+  address: z.string().min(1).max(200).optional(),
+  role: name,
+  database: name,
+};
+const flag = z.literal(true).optional();
+const queryFlag = z
+  .literal('true')
+  .transform(() => true as const)
+  .optional();
+const queryCount = z
+  .string()
+  .regex(/^\d{1,15}$/)
+  .transform(Number)
+  .optional();
 
-export const stopActivitySchema: z.ZodType<
-  ClientFilter & { readonly action: ActivityAction; readonly id?: string | undefined }
-> = z
+const listQuerySchema: z.ZodType<ClientFilter & { readonly limit?: number | undefined }> = z.strictObject({
+  ...names,
+  idleForMs: queryCount,
+  inTransaction: queryFlag,
+  pinned: queryFlag,
+  blocking: queryFlag,
+  limit: queryCount,
+});
+
+const filterShape = {
+  ids: z.array(z.string().max(300)).min(1).max(MAX_IDS).optional(),
+  ...names,
+  idleForMs: z.int().min(0).optional(),
+  inTransaction: flag,
+  pinned: flag,
+  blocking: flag,
+};
+
+export const stopActivitySchema: z.ZodType<StopRequest & { readonly timeoutMs?: number | undefined }> = z
   .strictObject({
     action: z.enum(['cancel', 'terminate']),
-    id: z.string().max(200).optional(),
-    role: nameSchema,
-    database: nameSchema,
+    ...filterShape,
+    dryRun: z.boolean().optional(),
     timeoutMs: timeoutMsSchema,
   })
   .refine(
-    ({ action, id, role, database }) =>
-      (role ?? database) === undefined ? id !== undefined : id === undefined && action === 'terminate',
-    'give either an ID or, to terminate, a role or database',
+    request => Object.keys(filterShape).some(key => key in request),
+    'choose the clients by ID, application, address, role, database or state',
   );
 
-export const describeClientFilter = ({ role, database }: ClientFilter): string =>
-  [role && `role ${role}`, database && `database ${database}`].filter(Boolean).join(' in ');
-
-export function addActivityRoutes(app: Hono, facade: ClusterFacade): void {
+export function addActivityRoutes(app: Hono, facade: Pick<ClusterFacade, 'token' | 'activity'>): void {
   const guards = createOperationGuards(facade);
-  app.get('/activity', ...guards, async c => c.json(await facade.activity.list()));
+  app.get('/activity', ...guards, async c => {
+    const { limit, ...filter } = validateRequest(listQuerySchema, c.req.query());
+    return c.json(await facade.activity.list(filter, limit));
+  });
   app.post('/activity', ...guards, async c => {
-    const { action, id, role, database } = await readBody(stopActivitySchema, c);
-    return c.json(
-      await (id === undefined
-        ? facade.activity.terminateClients({ role, database })
-        : facade.activity.stop(action, id)),
-    );
+    const { timeoutMs: _, ...request } = await readBody(stopActivitySchema, c);
+    return c.json(await facade.activity.stop(request));
   });
 }

@@ -57,14 +57,19 @@ export interface ApiOptions {
   readonly keepAliveMs?: number;
 }
 
-/** Creates the HTTP API of a cluster. Use `serveApi` to listen on a port. */
-export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
+/** Creates an API without routes, with the headers and checks that all routes need. */
+export function createApp(host: string): Hono {
   const app = new Hono({ strict: false });
   app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: CONTENT_SECURITY_POLICY }));
-  app.use(rejectDnsRebinding(options.host));
+  app.use(rejectDnsRebinding(host));
   app.use(disableCaching);
   addErrorHandlers(app);
+  return app;
+}
 
+/** Creates the HTTP API of a cluster. Use `serveApi` to listen on a port. */
+export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
+  const app = createApp(options.host);
   addHealthRoutes(app, facade, options.member);
   const guardedPaths = listGuardedReadPaths(options);
   for (const path of guardedPaths)

@@ -22,6 +22,14 @@ export function addDashboardRoutes(
   app.get('/', c => c.html(renderPlainStatusPage(facade.status())));
 }
 
+/** Serves the dashboard at /clients, where it shows only that panel. The others need a cluster. */
+export function addClientsPage(app: Hono, root: string | null): void {
+  if (root === null || !existsSync(root)) return;
+  app.get('/', c => c.redirect('clients'));
+  app.get('/clients', serveStatic({ root, path: 'index.html' }));
+  app.use('/*', serveStatic({ root }));
+}
+
 function renderPlainStatusPage(status: StatusDocument): string {
   const rows = status.members.map(
     ({ id, role, state, lagBytes }) =>

@@ -1,14 +1,13 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
 // dashboard's development server can supply a fake.
 
-import type { ClientFilter, ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
+import type { ActivityResponse, ClientFilter, StopRequest, StopResult } from '@understudy/core/activity';
+import type { ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type {
-  ActivityAction,
-  ActivityResponse,
   OperationResult,
   SettingsResponse,
   StatementOrder,
@@ -143,11 +142,9 @@ export interface ExtensionsController {
   statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse>;
 }
 
-/** Lists and stops what runs on the members. */
+/** Lists and stops the clients of all routers and servers. */
 export interface ActivityController {
-  list(): Promise<ActivityResponse>;
-  /** `id` is from the list, or `member/pid` for whatever that process runs now. Throws `session-not-stopped`. */
-  stop(action: ActivityAction, id: string): Promise<OperationResult>;
-  /** Ends the matching sessions on all routers and members, idle ones too. Throws `clients-not-terminated`. */
-  terminateClients(filter: ClientFilter): Promise<OperationResult>;
+  list(filter: ClientFilter, limit?: number): Promise<ActivityResponse>;
+  /** Throws `session-not-stopped` or `clients-not-stopped`. */
+  stop(request: StopRequest): Promise<StopResult>;
 }

@@ -216,11 +216,18 @@ function operationPaths(): Json {
       post: change('Change PostgreSQL settings on all members.', settingsChangeSchema),
     },
     '/activity': {
-      get: read('What runs on all members.', 'Activity', 'The sessions, the oldest first.'),
-      post: change(
-        'Cancel a statement, or terminate a session or all sessions of a role or database.',
-        stopActivitySchema,
+      get: read(
+        'The clients of all routers and servers. The query takes `limit`, and the filters of POST except `ids`.',
+        'Activity',
+        'The clients, and their counts by application and address.',
       ),
+      post: {
+        ...change('Cancel the statements of the matching clients, or terminate those clients.', stopActivitySchema),
+        responses: {
+          200: jsonResponse('StoppedClients', 'The clients, and how many have ended.'),
+          default: ERROR_RESPONSE,
+        },
+      },
     },
     '/extensions': {
       post: change('Install, preload and create an extension.', addExtensionSchema),

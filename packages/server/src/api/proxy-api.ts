@@ -1,16 +1,17 @@
 // The HTTP API of `understudy proxy`. Every proxy has health checks and its own metrics. In a cluster, the members
 // offer the status and the operations; a proxy for external servers offers its own.
 
-import { type ClientFilter, UnderstudyError } from '@understudy/core/cluster';
+import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
 import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
-import { Hono } from 'hono';
-import { describeClientFilter, stopActivitySchema } from './activity.ts';
-import { type ApiOptions, listGuardedReadPaths } from './create.ts';
-import { addErrorHandlers } from './errors.ts';
+import type { Hono } from 'hono';
+import { addActivityRoutes } from './activity.ts';
+import { type ApiOptions, createApp, listGuardedReadPaths } from './create.ts';
+import { addClientsPage } from './dashboard.ts';
 import type { ExternalProxyStatus } from './external-proxy-status.ts';
-import { createOperationGuards, readBody } from './operations.ts';
-import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import type { ActivityController } from './facade.ts';
+import { createOperationGuards } from './operations.ts';
+import { isBearerToken, rejectCrossSiteRequests, requireToken } from './security.ts';
 import type { RouterStatus, SettingsResponse } from './types.ts';
 
 export interface ProxyFacade {
@@ -26,8 +27,7 @@ export interface ProxyFacade {
   url(): string | null;
   settings(): SettingsResponse['processes'];
   settingsWarning(): string | undefined;
-  /** Disconnects the matching clients. */
-  terminate(filter: ClientFilter): Promise<{ readonly terminated?: number; readonly isComplete: boolean }>;
+  readonly activity: ActivityController;
 }
 
 const STARTING: ExternalClusterStatus = {
@@ -79,11 +79,12 @@ const EXTERNAL_CHECKS: HealthChecks = {
   replica: ({ listening, members }) => listening !== null && members.some(({ servesReads }) => servesReads),
 };
 
-export function createProxyApi(facade: ProxyFacade, options: Pick<ApiOptions, 'host' | 'reads' | 'version'>): Hono {
+export function createProxyApi(
+  facade: ProxyFacade,
+  options: Pick<ApiOptions, 'host' | 'reads' | 'version' | 'dashboardDirectory'>,
+): Hono {
   const { cluster } = facade;
-  const app = new Hono({ strict: false });
-  app.use(rejectDnsRebinding(options.host));
-  addErrorHandlers(app);
+  const app = createApp(options.host);
   for (const [path, check] of Object.entries(cluster === null ? EXTERNAL_CHECKS : ROUTER_CHECKS))
     app.on(['GET', 'OPTIONS'], `/${path}`, c => {
       const status = buildStatus(facade, false);
@@ -98,7 +99,7 @@ export function createProxyApi(facade: ProxyFacade, options: Pick<ApiOptions, 'h
     const body = await renderProxyMetrics(buildStatus(facade, false), cluster, options.version);
     return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });
   });
-  if (cluster === null) addExternalRoutes(app, facade);
+  if (cluster === null) addExternalRoutes(app, facade, options.dashboardDirectory);
   else
     app.all('*', () =>
       refuse('this is a proxy of a cluster, with only health checks and /metrics. Use the URL of a member'),
@@ -110,7 +111,7 @@ function refuse(why: string): never {
   throw new UnderstudyError('bad-request', { why });
 }
 
-function addExternalRoutes(app: Hono, facade: ProxyFacade): void {
+function addExternalRoutes(app: Hono, facade: ProxyFacade, dashboardDirectory: string | null): void {
   app.get('/status', c => c.json(buildStatus(facade, isBearerToken(c.req.header('authorization'), facade.token))));
   app.get('/url', rejectCrossSiteRequests(), requireToken(facade), c => {
     if ((c.req.query('role') ?? 'router') !== 'router') refuse('a proxy for external servers has only its own URL');
@@ -124,20 +125,6 @@ function addExternalRoutes(app: Hono, facade: ProxyFacade): void {
       "a proxy for external servers has no cluster state. Set its own settings in understudy.yaml, which it reads again by itself, and PostgreSQL's on the servers";
     throw new UnderstudyError('bad-setting', { why });
   });
-  const onlyByName =
-    'a proxy for external servers only terminates by --role or --database. `SHOW understudy.clients` lists its clients';
-  app.get('/activity', () => refuse(onlyByName));
-  app.post('/activity', ...createOperationGuards(facade), async c => {
-    const { id, role, database } = await readBody(stopActivitySchema, c);
-    if (id !== undefined) refuse(onlyByName);
-    const subject = describeClientFilter({ role, database });
-    const { terminated = 0, isComplete } = await facade.terminate({ role, database });
-    if (!isComplete)
-      throw new UnderstudyError('clients-not-terminated', { id: subject, why: 'the router did not answer' });
-    const message =
-      terminated === 0
-        ? `Nothing matched: this proxy has no session of ${subject}.`
-        : `The sessions of ${subject} were terminated (clients of this proxy: ${terminated}).`;
-    return c.json({ message });
-  });
+  addActivityRoutes(app, facade);
+  addClientsPage(app, dashboardDirectory);
 }

@@ -1,6 +1,7 @@
 // The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
 // `npm run docs -- reference` generates response-schemas.json from them, for the OpenAPI document.
 
+import type { ActivityResponse, StopResult } from '@understudy/core/activity';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type {
   ClusterEvent,
@@ -35,6 +36,7 @@ export interface ApiResponses {
   readonly Access: { readonly rules: string | null };
   readonly Settings: SettingsResponse;
   readonly Activity: ActivityResponse;
+  readonly StoppedClients: StopResult;
   readonly StatementStatistics: StatementStatisticsResponse;
   readonly Tour: TourStatus;
   readonly TourChapter: TourChapter;
@@ -486,42 +488,6 @@ export interface OperationResult {
   /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
   readonly term: Integer | null;
 }
-
-/** The response of GET /activity. */
-export interface ActivityResponse {
-  /** The oldest first. */
-  readonly sessions: readonly SessionActivity[];
-  /** The members that did not answer. */
-  readonly missingMembers: readonly string[];
-  /** False if a router did not name all its clients. Those have the router's address. */
-  readonly hasAllClients: boolean;
-}
-
-/** A backend that runs a statement, has a transaction open, or blocks another. */
-export interface SessionActivity {
-  /** Identifies this transaction of this backend, for POST /activity. */
-  readonly id: string;
-  readonly member: string;
-  readonly pid: number;
-  /** The client behind the router. A statement that has only just begun has the router's address, or `local`. */
-  readonly clientAddress: string;
-  readonly application: string;
-  readonly role: string;
-  readonly database: string;
-  /** The age of the transaction, or how long the session has been idle. */
-  readonly ageMs: number;
-  /** pg_stat_activity.state. */
-  readonly state: string;
-  /** What a running statement waits for, such as `Lock:relation`. */
-  readonly waitEvent: string | null;
-  /** The processes on the same member that wait for a lock behind this one. */
-  readonly blocks: readonly number[];
-  readonly blocksReplay: 'yes' | 'probably' | 'no';
-  /** The current or last statement, without constants. */
-  readonly statement: string;
-}
-
-export type ActivityAction = 'cancel' | 'terminate';
 
 export interface MajorUpgradeStatus extends Pick<MajorUpgrade, 'step' | 'from' | 'to' | 'warnings' | 'failure'> {
   /** The members that have not completed the step. */

@@ -16,7 +16,6 @@ import { EtcdStore } from '../store/etcd/store.ts';
 import { findReachableHost } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
 import { buildClusterAccess } from './proxy-options.ts';
-import { serveRouterClients } from './router-clients.ts';
 import { HEARTBEATS_TOPIC, isReportDue, ROUTERS_TOPIC, RouterRegistry, type RouterReport } from './router-registry.ts';
 import type { RouterService } from './router-service.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
@@ -87,7 +86,6 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     const routers = new RouterRegistry();
     const stopWatchers = [
       secrets.watch(log, () => void started.reload('file')),
-      serveRouterClients(store, name, request => started.process.askClients(request)),
       store.watchTopicMessages(message => {
         if (message.topic !== ROUTERS_TOPIC) return;
         if (message.from === name && message.content === null) stored = null;

@@ -19,17 +19,18 @@ import { buildServerDefaults } from '../provision/server-defaults.ts';
 import { initialStandbyClusterState } from '../provision/standby-source.ts';
 import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
-import { getEtcdAttemptTimeoutMs, type ServiceSettings } from '../settings/service.ts';
+import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
+import { listRemoteRouters } from './activity-sources.ts';
 import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { parseRemoteEvent } from './proxy-messages.ts';
-import { requestRouterClients } from './router-clients.ts';
+import { buildClusterAccess, buildProxyOptions } from './proxy-options.ts';
 import { EVENTS_TOPIC, HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
 import { Supervisor } from './supervisor.ts';
@@ -102,7 +103,13 @@ export async function superviseMember(
     remoteRouters: routers,
     remoteSettings,
     parts: () => partsMonitor.parts,
-    askRemoteRouters: request => requestRouterClients(store, name, routers.size, request),
+    listRemoteRouters: async () => {
+      const access = buildClusterAccess([secrets.current], machineTls && (await readTlsFiles(machineTls)));
+      return listRemoteRouters({
+        ...buildProxyOptions(settings, null, access),
+        discoveredPeers: routers.listPeers(null),
+      });
+    },
     infrastructureProbes: {
       certificates: () =>
         [machineTls, config.etcdTls]

@@ -1,6 +1,7 @@
-// Validates what a proxy can write to etcd, because the members do not trust a proxy. Unknown keys are accepted,
+// Validates what a proxy reports, because the members do not trust a proxy. Unknown keys are accepted,
 // because a newer release may have added them.
 
+import type { RouterClient } from '@understudy/core/activity';
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
 import {
   type Histogram,
@@ -12,6 +13,7 @@ import {
   type RouterTraffic,
   type TenantUsage,
 } from '@understudy/core/routing';
+import type { ClientsResponse } from '@understudy/proxy/activity';
 import * as z from 'zod';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -173,9 +175,37 @@ export function parseRemoteEvent(content: unknown): UnsavedEvent {
   return eventSchema.parse(content) as UnsavedEvent;
 }
 
-const clientsSchema = z.object({ clients: z.array(z.object({})), terminated: count.optional() });
+const clientSchema = objectOf<RouterClient>({
+  id: text.regex(/^\d+$/),
+  clientAddress: text,
+  application: text,
+  role: text,
+  database: text,
+  tls: z.boolean(),
+  connectedMs: count,
+  state: text,
+  stateAgeMs: count,
+  stateTag: text,
+  transactionAgeMs: count.nullable(),
+  waitEvent: text.nullable(),
+  pins: z.array(text),
+  lastRoute: text,
+  statement: text,
+});
 
-/** True if a member can combine this answer to its request for clients with the other routers' answers. */
-export function isClientsResponse(content: unknown): boolean {
-  return clientsSchema.safeParse(content).success;
+const clientsResponseSchema = objectOf<ClientsResponse>({
+  proxy: text,
+  instance: text,
+  workerCount: z.int().min(1).max(1024),
+  holders: z.array(z.tuple([text, text.nullable()])).optional(),
+  clients: z.array(clientSchema).optional(),
+  next: count.optional(),
+  signalled: z.array(text).optional(),
+}).nullable();
+
+/** Throws if the response is not valid. */
+export function parseClientsResponse(content: unknown): ClientsResponse | null {
+  const { data } = clientsResponseSchema.safeParse(content);
+  if (data === undefined) throw new Error('its answer is not valid');
+  return data;
 }

@@ -3,7 +3,8 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { isMemberId, type Software, type SoftwareList } from '@understudy/core/cluster';
-import { type Address, formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
+import { formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
+import type { PeerAddress } from '@understudy/proxy/options';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
 import { type CheckedRouterReport, parseRouterHeartbeat, parseRouterReport } from './proxy-messages.ts';
@@ -96,10 +97,6 @@ export class RouterRegistry {
     return [...this.#reports.values()].every(({ drained }) => drained === switchoverId);
   }
 
-  get size(): number {
-    return this.#reports.size;
-  }
-
   get software(): SoftwareList {
     return [...this.#reports].map(([name, { software }]) => [name, software]);
   }
@@ -124,13 +121,13 @@ export class RouterRegistry {
     return addresses.find(({ host }) => host === ownHost) ?? addresses[0] ?? null;
   }
 
-  /** Returns the addresses at which the router `name` reaches each other router. */
-  listPeers(name: string): readonly Address[] {
+  /** Returns the addresses at which the router `name` reaches each other router. A member gives null. */
+  listPeers(name: string | null): readonly PeerAddress[] {
     const advertised = [...this.#reports.values()].map(({ address }) => address && formatAddress(address));
     return [...this.#reports].flatMap(([other, { address, ownHost }]) => {
       if (other === name || address === null) return [];
       const isShared = advertised.filter(each => each === formatAddress(address)).length > 1;
-      return { host: (isShared && ownHost) || address.host, port: address.port };
+      return { name: other, host: (isShared && ownHost) || address.host, port: address.port };
     });
   }
 

@@ -47,6 +47,7 @@ export interface RouterServiceOptions
   extends Pick<ProxyProcessOptions, 'listenFd'>,
     Pick<ProcessSettingsInputs, 'started' | 'actual'> {
   readonly source: RouterSource;
+  readonly name?: ProxyOptions['name'];
   /** Reads the settings again. */
   readSettings(): Promise<SourcedSettings>;
   /** The address to bind, which may differ from the settings, as when their port was taken. */
@@ -119,10 +120,10 @@ export class RouterService {
 
   /** Starts the proxy's process, without waiting until it listens. Throws `bad-certificate` or `bad-config`. */
   static async start(options: RouterServiceOptions): Promise<RouterService> {
-    const { source, started, host, port } = options;
+    const { source, started, name = null, host, port } = options;
     const config = await resolveConfig(options, started);
     const access = source.access ?? (await source.readAccess());
-    const proxy = { ...buildProxyOptions(config.settings, config.tls, access), host, port };
+    const proxy = { ...buildProxyOptions(config.settings, config.tls, access), name, host, port };
     const withWorkers = source.serverHosts === null ? proxy : await withWorkerCount(proxy, source.serverHosts);
     return new RouterService(options, { ...config, access }, withWorkers);
   }

@@ -3,17 +3,19 @@
 import { once } from 'node:events';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { formatAddress } from '@understudy/core/routing';
+import { ActivityService } from '@understudy/proxy/activity';
 import { createProxyApi, type ProxyFacade } from '../api/proxy-api.ts';
 import { type ApiServer, serveApi } from '../api/serve.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
-import { UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
+import { createExternalSources } from './activity-sources.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress, toConnectable } from './listen-address.ts';
 import type { ServiceContext } from './member-service.ts';
 import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
@@ -66,7 +68,12 @@ export async function runProxy(
     settings: () => (router === null ? {} : { proxy: router.report }),
     settingsWarning: () => describeUnappliedSettings(facade.settings()),
     url: () => router && formatUrl(settings, router),
-    terminate: async filter => router?.process.askClients({ kind: 'terminate', filter }) ?? UNKNOWN_CLIENTS,
+    activity: new ActivityService(
+      createExternalSources(() => {
+        if (router === null) throw new UnderstudyError('bad-request', { why: 'the proxy still waits for its servers' });
+        return router.process;
+      }),
+    ),
   };
   try {
     // The API comes first, so that a liveness probe passes while the proxy waits for its servers.
@@ -77,6 +84,7 @@ export async function runProxy(
     if (source === null) return;
     const started = (router = await RouterService.start({
       source,
+      name,
       started: withClusterTimings({ ...config, settings }, source.store?.current.state),
       readSettings: async () => {
         const next = await config.readSettings();
@@ -116,7 +124,12 @@ async function startApi(
   { version, log, defer }: Omit<ProxyContext, 'apiUrl'>,
 ): Promise<string> {
   const { settings, sources, apiTls } = config;
-  const app = createProxyApi(facade, { host: settings.httpHost, reads: settings.httpReads, version });
+  const app = createProxyApi(facade, {
+    host: settings.httpHost,
+    reads: settings.httpReads,
+    version,
+    dashboardDirectory: dashboardDirectory(),
+  });
   const [host, tls] = [await chooseHost(config, settings.httpHost), apiTls && (await loadApiTls(apiTls))];
   const request = { port: settings.httpPort, explicit: sources.has('httpPort'), flag: '--http-port' };
   const listen = async (takenPorts: Set<number>): Promise<ApiServer> => {

@@ -19,6 +19,7 @@ import { rm } from '@understudy/os/fs';
 import { memberPaths } from '@understudy/postgres/formats';
 import { type PostgresProvider } from '@understudy/postgres/install';
 import { killLeftoverServer } from '@understudy/postgres/instance';
+import type { ActivitySources } from '@understudy/proxy/activity';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
@@ -34,7 +35,6 @@ import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/a
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
-import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings, reportProcessSettings, resolveSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import { listNamedPolicy, withAgreedPolicy, withClusterTimings } from '../settings/policy.ts';
@@ -45,6 +45,7 @@ import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import type { ClusterParts, StoreContact } from '../status/status-inputs.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
+import { toRouterSource } from './activity-sources.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
@@ -80,7 +81,7 @@ export interface SupervisorOptions extends UpgradeMachine {
   /** The settings of the members on other machines, by name. */
   readonly remoteSettings?: ReadonlyMap<string, ProcessSettings>;
   /** Asks those routers for their clients. */
-  readonly askRemoteRouters?: AskRouters;
+  readonly listRemoteRouters?: ActivitySources['routers'];
   readonly infrastructureProbes: InfrastructureProbes;
   /** The API's certificate and the receiver of problems with its renewal, or null for plain HTTP. */
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
@@ -180,8 +181,8 @@ export class Supervisor {
       wakeAgents: () => {
         for (const member of this.#members.values()) member.wake();
       },
-      askRouters:
-        options.askRemoteRouters ?? (async request => this.#router?.process.askClients(request) ?? UNKNOWN_CLIENTS),
+      listRouters:
+        options.listRemoteRouters ?? (async () => (this.#router ? [toRouterSource(this.#router.process)] : [])),
       watchStatements: listener => this.#router?.process.watchStatements(listener) ?? (() => undefined),
     });
   }

@@ -25,6 +25,7 @@ import type { StatementSample } from '@understudy/core/routing';
 import type { TlsFilePaths } from '@understudy/postgres/client';
 import { validateSettings } from '@understudy/postgres/config';
 import { listSwitchoverWarnings } from '@understudy/postgres/instance';
+import { ActivityService, type ActivitySources } from '@understudy/proxy/activity';
 import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/settings-monitor.ts';
 import type {
   ClusterFacade,
@@ -41,10 +42,9 @@ import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
-import type { AskRouters } from '../proxy/messages.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
-import { ClusterActivity } from './activity.ts';
+import { createMemberSource } from './activity.ts';
 import { addExtension } from './add-extension.ts';
 import { requireNoArchivedLoss } from './archive-check.ts';
 import { ClusterAccessController } from './cluster-access.ts';
@@ -95,7 +95,7 @@ export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDe
   readonly setDataAside: SetDataAside;
   readonly stop: () => void;
   readonly wakeAgents: () => void;
-  readonly askRouters: AskRouters;
+  readonly listRouters: ActivitySources['routers'];
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
@@ -108,7 +108,7 @@ export class OperationRunner implements ClusterFacade {
   readonly settings: ClusterSettingsController;
   readonly access: ClusterAccessController;
   readonly reads: ReadAdmission;
-  readonly activity: ClusterActivity;
+  readonly activity: ActivityService;
   readonly extensions: ExtensionsController;
   readonly testing: TestActionRunner;
   readonly #paths: ClusterPaths;
@@ -157,7 +157,11 @@ export class OperationRunner implements ClusterFacade {
       settings: this.settings,
       rollingRestart: this.#rollingRestart,
     };
-    this.activity = new ClusterActivity(this.#context, member => this.#urls.memberEndpoint(member), deps.askRouters);
+    this.activity = new ActivityService({
+      routers: deps.listRouters,
+      servers: () =>
+        this.#context.status.members.map(each => createMemberSource(each.id, this.#urls.memberEndpoint(each))),
+    });
     this.extensions = {
       add: (request, timeoutMs) =>
         addExtension(

@@ -1,9 +1,10 @@
 // The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their coordinator
 // (the proxy's main thread).
 
-import type { ClientFilter, FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
+import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { BackendClient, ProxyStats } from '@understudy/proxy';
+import type { ProxyStats } from '@understudy/proxy';
+import type { ClientsRequest, ClientsResponse } from '@understudy/proxy/activity';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 
@@ -59,7 +60,7 @@ export type MessageFromProxy =
   | { readonly kind: 'pong'; readonly task: string | null; readonly hasUnresponsiveWorker: boolean }
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
-  | { readonly kind: 'clients'; readonly id: string; readonly list: RouterClients }
+  | { readonly kind: 'clients'; readonly id: string; readonly response: ClientsResponse | null }
   | { readonly kind: 'event'; readonly event: UnsavedEvent }
   /**
    * No client has a transaction open on the primary any longer, so the switchover request whose ID is `intentId` can
@@ -69,20 +70,3 @@ export type MessageFromProxy =
   | { readonly kind: 'failed'; readonly message: string }
   /** The new options were rejected. The proxy keeps running with its previous options. */
   | { readonly kind: 'reload-failed'; readonly message: string };
-
-/** Asks the routers which client uses which backend, or to disconnect clients. */
-export type ClientsRequest =
-  | { readonly kind: 'backend-clients' }
-  | { readonly kind: 'terminate'; readonly filter: ClientFilter };
-
-export type AskRouters = (request: ClientsRequest) => Promise<RouterClients>;
-
-export interface RouterClients {
-  /** The number of clients that a `terminate` request has disconnected. */
-  readonly terminated?: number;
-  readonly clients: readonly BackendClient[];
-  /** False if clients may be missing, because a router or a worker did not answer or had too many. */
-  readonly isComplete: boolean;
-}
-
-export const UNKNOWN_CLIENTS: RouterClients = { clients: [], isComplete: false };

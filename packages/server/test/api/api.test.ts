@@ -597,7 +597,7 @@ describe('the OpenAPI document', () => {
           '/major-upgrade': { to: 18 },
           '/demote': { standbyOf: 'host=a' },
           '/extensions': { name: 'vector' },
-          '/activity': { action: 'cancel', id: 'n1/1' },
+          '/activity': { action: 'cancel', ids: ['n1/1'] },
           '/access': { rules: null },
           '/test': { kind: 'snapshot' },
           '/rebuild': { member: 'n2' },

@@ -133,9 +133,8 @@ export class FakeClusterFacade implements ClusterFacade {
   }
 
   readonly activity: ClusterFacade['activity'] = {
-    terminateClients: () => Promise.reject(new Error('not used')),
-    list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
-    stop: async () => ({ message: 'Stopped.', member: null, term: null }),
+    list: async () => ({ total: 0, groups: [], sessions: [], missingMembers: [], missingProxies: [] }),
+    stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
   };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),

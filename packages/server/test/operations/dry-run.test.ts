@@ -85,7 +85,7 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     configuredSettings: () => DEFAULT_SETTINGS,
     software: () => [],
     stop: () => undefined,
-    askRouters: async () => ({ clients: [], isComplete: true }),
+    listRouters: async () => [],
     watchStatements: () => () => undefined,
     wakeAgents: () => undefined,
   });

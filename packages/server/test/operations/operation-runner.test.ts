@@ -53,7 +53,7 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', 
     configuredSettings: () => DEFAULT_SETTINGS,
     software: () => software,
     stop: () => undefined,
-    askRouters: async () => ({ clients: [], isComplete: true }),
+    listRouters: async () => [],
     watchStatements: () => () => undefined,
     wakeAgents: () => undefined,
   });

@@ -1,82 +1,155 @@
-// The panel with what runs on all members. It refreshes only on request, so that no row moves under the pointer.
+// The panel with the clients of all routers and servers. It refreshes only on request, so that no row moves under the
+// pointer.
 
 import { signal } from '@preact/signals';
-import { describeActivityGaps, describeBlocked } from '@understudy/core/cluster';
+import {
+  type ActivityAction,
+  type ActivityResponse,
+  type ClientGroup,
+  describeActivityGaps,
+  describeBlocked,
+  describeState,
+  type SessionActivity,
+} from '@understudy/core/activity';
 import type { JSX } from 'preact';
-import type { ActivityAction, ActivityResponse, SessionActivity } from '../../../../server/src/api/types.ts';
-import { fetchActivity, stopActivity } from '../../api/client.ts';
+import { ApiError, fetchActivity, stopActivity } from '../../api/client.ts';
 import { formatDuration } from '../../model/format.ts';
 import { activeDialog, apiToken } from '../../state/store.ts';
 import { Modal } from '../modal.tsx';
 import { StatementTable } from '../statements.tsx';
 
+/** A longer list begins with counts, and is cut off here. */
+const MAX_ROWS = 100;
+
 const activity = signal<ActivityResponse | null>(null);
+const shownGroup = signal<ClientGroup | null>(null);
 /** The outcome of the last action, or the text of the last error. */
 const notice = signal('');
 const sessionToStop = signal<SessionActivity | null>(null);
 
-async function load(): Promise<void> {
-  if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
-  else
-    try {
-      activity.value = await fetchActivity();
-      notice.value = describeActivityGaps(activity.value.missingMembers, activity.value.hasAllClients);
-    } catch (error) {
-      activity.value = null;
-      notice.value = (error as Error).message;
-    }
+function askForToken(reason: string | null): void {
+  activeDialog.value = { kind: 'unlock', pendingOperation: null, reason };
 }
 
-async function stop(action: ActivityAction, id: string): Promise<void> {
+async function load(group = shownGroup.value): Promise<void> {
+  if (apiToken.value === null) return askForToken(null);
+  try {
+    const filter = group && { application: group.application, ...(group.address && { address: group.address }) };
+    activity.value = await fetchActivity({ ...filter, limit: String(MAX_ROWS) });
+    shownGroup.value = group;
+    notice.value = describeActivityGaps(activity.value);
+  } catch (error) {
+    activity.value = null;
+    notice.value = (error as Error).message;
+    if (error instanceof ApiError && error.status === 401) askForToken(error.message);
+  }
+}
+
+async function stop(action: ActivityAction, { id, clientAddress }: SessionActivity): Promise<void> {
   sessionToStop.value = null;
-  const { message } = await stopActivity(action, id).catch((error: Error) => error);
+  const request = { action, ids: [id], address: clientAddress || undefined };
+  const { message } = await stopActivity(request).catch((error: Error) => error);
   await load();
   notice.value = `${message} ${notice.value}`;
 }
 
 export function ActivityPanel(): JSX.Element {
-  const sessions = activity.value?.sessions;
   return (
     <section class="panel activity" aria-labelledby="activity-title">
       <header class="panel-head">
-        <h2 id="activity-title">Activity</h2>
+        <h2 id="activity-title">Clients</h2>
         <span class="aside" role="status">
-          {notice.value || 'what runs on all members, without literals'}
+          {notice.value || 'of all routers and servers; statements have no literals'}
         </span>
+        {shownGroup.value && (
+          <button type="button" class="button" onClick={() => void load(null)}>
+            All clients
+          </button>
+        )}
         <button type="button" class="button" onClick={() => void load()}>
-          {sessions ? 'Refresh' : 'Show'}
+          {activity.value ? 'Refresh' : 'Show'}
         </button>
       </header>
-      {sessions?.length === 0 && <p class="empty">Nothing is running.</p>}
-      {sessions !== undefined && sessions.length > 0 && (
-        <StatementTable
-          label="Sessions by age"
-          columns={['Process', 'Client', 'Role', 'Database', 'Statement', 'State', 'Blocks', 'Age', 'Action']}
-          isEmpty={false}
-        >
-          {sessions.map(session => (
-            <SessionRow key={session.id} session={session} />
-          ))}
-        </StatementTable>
-      )}
+      {activity.value && <ClientList {...activity.value} />}
       {sessionToStop.value && <StopDialog session={sessionToStop.value} />}
     </section>
   );
 }
 
-function SessionRow({ session }: { readonly session: SessionActivity }): JSX.Element {
+function ClientList({ total, groups, sessions }: ActivityResponse): JSX.Element {
+  if (total === 0) return <p class="empty">There is no client.</p>;
+  return (
+    <>
+      {total > sessions.length && (
+        <>
+          <StatementTable
+            label="Clients by application and address"
+            columns={['Application', 'Address', 'Clients', 'Active', 'Idle in transaction', 'Pinned', 'Action']}
+            isEmpty={false}
+          >
+            {groups.map(group => (
+              <GroupRow key={`${group.address} ${group.application}`} group={group} />
+            ))}
+          </StatementTable>
+          <p class="empty">{`The first ${sessions.length} of ${total} clients:`}</p>
+        </>
+      )}
+      <StatementTable
+        label="Clients, with blockers and old transactions first"
+        columns={['ID', 'Client', 'Role', 'Statement', 'State', 'Blocks', 'Transaction', 'Action']}
+        isEmpty={false}
+      >
+        {sessions.map(session => (
+          <SessionRow key={`${session.proxy} ${session.id}`} session={session} />
+        ))}
+      </StatementTable>
+    </>
+  );
+}
+
+function GroupRow({ group }: { readonly group: ClientGroup }): JSX.Element {
   return (
     <tr>
-      <td>{`${session.member}/${session.pid}`}</td>
-      <td>{`${session.clientAddress} ${session.application}`}</td>
-      <td>{session.role}</td>
-      <td>{session.database}</td>
+      <td>{group.application}</td>
+      <td>{group.address}</td>
+      <td>{group.clients}</td>
+      <td>{group.active}</td>
+      <td>{group.idleInTransaction}</td>
+      <td>{group.pinned}</td>
+      <td>
+        <button type="button" class="button" onClick={() => void load(group)}>
+          List
+        </button>
+      </td>
+    </tr>
+  );
+}
+
+function TwoLines({ first, second }: { readonly first: string; readonly second: string }): JSX.Element {
+  return (
+    <td>
+      {first}
+      <div class="aside">{second}</div>
+    </td>
+  );
+}
+
+function SessionRow({ session }: { readonly session: SessionActivity }): JSX.Element {
+  const { proxy, backends, pins, transactionAgeMs } = session;
+  return (
+    <tr>
+      <TwoLines first={session.id} second={proxy === null ? '' : [proxy, ...backends].join(' ')} />
+      <TwoLines first={session.application} second={session.clientAddress} />
+      <TwoLines first={session.role} second={session.database} />
       <td>
         <code title={session.statement}>{session.statement}</code>
       </td>
-      <td>{session.waitEvent === null ? session.state : `waiting (${session.waitEvent})`}</td>
-      <td>{describeBlocked(session.blocks, session.blocksReplay)}</td>
-      <td>{formatDuration(session.ageMs)}</td>
+      <TwoLines
+        first={describeState(session)}
+        second={`${formatDuration(session.stateAgeMs)}${pins.length > 0 ? `, pinned by ${pins.join(', ')}` : ''}`}
+      />
+      <td>{describeBlocked(session)}</td>
+      <td>{transactionAgeMs === null ? '' : formatDuration(transactionAgeMs)}</td>
       <td>
         <button
           type="button"
@@ -92,12 +165,12 @@ function SessionRow({ session }: { readonly session: SessionActivity }): JSX.Ele
   );
 }
 
-function StopDialog({ session: { id, member, pid, state } }: { readonly session: SessionActivity }): JSX.Element {
+function StopDialog({ session }: { readonly session: SessionActivity }): JSX.Element {
   const close = (): void => {
     sessionToStop.value = null;
   };
   return (
-    <Modal title={`Stop process ${pid} on ${member}?`} onClose={close}>
+    <Modal title={`Stop client ${session.id}?`} onClose={close}>
       <p>A cancel fails the running statement. Terminating rolls the transaction back and disconnects the client.</p>
       <div class="dialog-actions">
         <button type="button" class="button" onClick={close}>
@@ -106,12 +179,12 @@ function StopDialog({ session: { id, member, pid, state } }: { readonly session:
         <button
           type="button"
           class="button"
-          disabled={state.startsWith('idle')}
-          onClick={() => void stop('cancel', id)}
+          disabled={session.state !== 'active'}
+          onClick={() => void stop('cancel', session)}
         >
           Cancel statement
         </button>
-        <button type="button" class="button button-danger" onClick={() => void stop('terminate', id)}>
+        <button type="button" class="button button-danger" onClick={() => void stop('terminate', session)}>
           Terminate session
         </button>
       </div>

@@ -8,8 +8,9 @@ import {
   type ReplayConflict,
   selectReadersToCancel,
 } from '@understudy/core/failover';
+import { redactStatement } from '@understudy/core/sql';
 import { freeBytesAt, sleep } from '@understudy/os';
-import { redactStatement, STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
+import { STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
 import { type PostgresServer, type ServerObservation, terminateReaders } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 

@@ -1,11 +1,11 @@
 // The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
 
+import type { ActivityResponse, ClientFilter } from '@understudy/core/activity';
 import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
 import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { OperationResult } from '../../api/facade.ts';
 import type {
-  ActivityResponse,
   ConnectionUrlResponse,
   ErrorResponse,
   EventsResponse,
@@ -100,8 +100,10 @@ export class ApiClient {
     return (await this.#getJson('/settings', PLAN_TIMEOUT_MS)) as SettingsResponse;
   }
 
-  async activity(): Promise<ActivityResponse> {
-    return (await this.#getJson('/activity', PLAN_TIMEOUT_MS)) as ActivityResponse;
+  async activity(query: ClientFilter & { limit: number | undefined }, timeoutMs: number): Promise<ActivityResponse> {
+    const params = new URLSearchParams();
+    for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, String(value));
+    return (await this.#getJson(`/activity?${params}`, timeoutMs)) as ActivityResponse;
   }
 
   async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {
@@ -135,18 +137,18 @@ export class ApiClient {
   }
 
   /** Performs an operation and waits for its outcome. */
-  async performOperation(
+  async performOperation<Result = OperationResult>(
     method: 'POST' | 'DELETE',
     path: string,
     body: Readonly<Record<string, unknown>>,
     timeoutMs: number,
-  ): Promise<OperationResult> {
+  ): Promise<Result> {
     return (await this.#request(path, {
       method,
       body: JSON.stringify({ ...body, timeoutMs }),
       headers: { 'content-type': 'application/json' },
       signal: AbortSignal.timeout(timeoutMs + OPERATION_GRACE_MS),
-    }).then(response => response.json())) as OperationResult;
+    }).then(response => response.json())) as Result;
   }
 
   /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */

@@ -1,8 +1,9 @@
 // Defines the inspection commands (`status`, `url`, `psql`, `events`, `explain`) and the helper commands (`demo`,
 // `doctor`).
 
+import { parseDuration } from '@understudy/core/cluster';
 import { type Command, InvalidArgumentError, Option } from 'commander';
-import { type DefineCommand, hideRemoteClusterOptions } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions } from './define.ts';
 
 export function addInspectionCommands(program: Command, define: DefineCommand): void {
   define(
@@ -56,18 +57,29 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
         50,
       ),
   );
-  const activity = program.command('activity').description('Show what runs on all members, and stop it.');
-  const loadActivity = () => import('../commands/workload/activity.ts');
-  define(activity, 'list', 'List the sessions that are running a statement or a transaction.', loadActivity);
-  const idHelp = 'an ID from the list, or MEMBER/PID';
-  define(activity, 'cancel', 'Cancel a statement.', loadActivity)
-    .argument('<id>', idHelp)
-    .setOptionValue('action', 'cancel');
-  define(activity, 'terminate', 'End a session, or all sessions of a role or database.', loadActivity)
-    .argument('[id]', idHelp)
-    .option('--role <name>', 'end the sessions of this role on every router and member, idle ones too')
-    .option('--database <name>', 'the same for a database; with --role, only the sessions that match both')
-    .setOptionValue('action', 'terminate');
+  const activity = program.command('activity').description('List the clients, and stop them.');
+  const defineForClients = (name: string, description: string): Command =>
+    define(activity, name, description, () => import('../commands/workload/activity.ts'))
+      .option('--application <name>', 'only the clients with this application_name')
+      .option('--address <host>', 'only the clients from this IP address, with or without a port')
+      .option('--role <name>', 'only the clients of this role')
+      .option('--database <name>', 'only the clients of this database')
+      .option('--idle-for <time>', 'only the clients that have been idle this long, e.g. 30s or 5min', parseIdleTime)
+      .option('--in-transaction', 'only the clients in a transaction')
+      .option('--pinned', 'only the clients that keep a server connection, such as listeners')
+      .option('--blocking', 'only the heads of lock queues whose transaction is at least a second old');
+  defineForClients('list', 'List the clients of all routers and servers.').option(
+    '--all',
+    'do not shorten a long list',
+  );
+  for (const [action, description] of [
+    ['cancel', "Cancel the chosen clients' statements."],
+    ['terminate', 'Disconnect the chosen clients, and roll their transactions back.'],
+  ] as const)
+    defineForClients(action, description)
+      .argument('[ids...]', 'IDs from the list, or MEMBER/PID for the client of a backend')
+      .option(...DRY_RUN_OPTION)
+      .setOptionValue('action', action);
   define(
     activity,
     'statements',
@@ -115,4 +127,10 @@ function integerParser(min: number, max: number): (text: string) => number {
       throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
     return value;
   };
+}
+
+function parseIdleTime(text: string): number {
+  const ms = parseDuration(text);
+  if (ms === null) throw new InvalidArgumentError('It must be a duration such as 30s, 5min or 1h.');
+  return ms;
 }

@@ -10,17 +10,11 @@ import { formatAlarm } from '@understudy/core/failover';
 import type { Address, ExternalClusterStatus, StatementSample } from '@understudy/core/routing';
 import { describeExpiry } from '@understudy/postgres/client';
 import type { ProxyStats } from '@understudy/proxy';
-import type { ProxyOptions } from '@understudy/proxy/options';
+import type { ClientsRequest, ClientsResponse } from '@understudy/proxy/activity';
+import { type ProxyOptions, resolveWorkerCount } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 import type { RouterStatus } from '../../api/types.ts';
-import {
-  type ClientsRequest,
-  type MessageFromProxy,
-  type MessageToProxy,
-  type RouterClients,
-  type StoreTopologyConfig,
-  UNKNOWN_CLIENTS,
-} from '../../proxy/messages.ts';
+import { type MessageFromProxy, type MessageToProxy, type StoreTopologyConfig } from '../../proxy/messages.ts';
 import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
@@ -162,6 +156,7 @@ export class ProxyProcess {
   async reload(options: ProxyOptions): Promise<void> {
     this.#proxyOptions = {
       ...options,
+      name: this.#proxyOptions.name,
       host: this.#proxyOptions.host,
       port: this.#proxyOptions.port,
       workers: this.#proxyOptions.workers,
@@ -170,7 +165,14 @@ export class ProxyProcess {
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
     void this.#warnOfUnknownRoleReplicas();
     // Each worker handles its messages in order, so its answer to any request follows its reload.
-    if (this.#isListening) await this.askClients({ kind: 'backend-clients' });
+    const length = this.#isListening ? resolveWorkerCount(this.#proxyOptions) : 0;
+    await Promise.all(
+      Array.from({ length }, (_, workerIndex) => this.askClients({ kind: 'list-backends', workerIndex })),
+    );
+  }
+
+  get options(): ProxyOptions {
+    return this.#proxyOptions;
   }
 
   /** An unknown name is not an error, because the member may join later. */
@@ -208,12 +210,12 @@ export class ProxyProcess {
   }
 
   /** Never rejects. */
-  askClients(request: ClientsRequest): Promise<RouterClients> {
+  askClients(request: ClientsRequest): Promise<ClientsResponse | null> {
     const id = randomUUID();
     this.#controlChannel?.send({ kind: 'ask-clients', id, request } satisfies MessageToProxy);
     return once(this.#clientLists, id, { signal: AbortSignal.timeout(LIST_CLIENTS_TIMEOUT_MS) }).then(
-      ([list]) => list,
-      () => UNKNOWN_CLIENTS,
+      ([response]) => response,
+      () => null,
     );
   }
 
@@ -273,7 +275,7 @@ export class ProxyProcess {
         notifyListeners(this.#statementListeners, watcher => watcher(message.sample));
         return;
       case 'clients':
-        this.#clientLists.emit(message.id, message.list);
+        this.#clientLists.emit(message.id, message.response);
         return;
       case 'event':
         onEvent(message.event);

@@ -5,13 +5,14 @@ import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
 import { findCurrentTask } from '@understudy/os';
 import { PerWorkerCounter } from '@understudy/proxy';
+import type { ClientsRequest } from '@understudy/proxy/activity';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
 import { SharedCommitCounter, SharedProbes, SharedReplays } from '@understudy/router';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
-import type { ClientsRequest, MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
 import { SharedListeningSocket } from './listening-socket.ts';
@@ -156,15 +157,15 @@ export class WorkerCoordinator {
 
   #askClients(listId: string, clientsRequest: ClientsRequest): void {
     this.#peerRequests.request(
-      [...this.#workers.keys()],
-      clientsRequest,
+      [clientsRequest.workerIndex].filter(workerIndex => this.#workers.has(workerIndex)),
+      { kind: 'clients', request: clientsRequest },
       (workerIndex, id, request) => this.#sendToWorker(workerIndex, { kind: 'peer-request', id, request }),
-      responses => {
-        const clients = responses.flatMap(response => (response.kind === 'backend-clients' ? response.clients : []));
-        const terminated = responses.reduce((sum, each) => sum + (each.kind === 'terminate' ? each.clients : 0), 0);
-        const isComplete = responses.length >= this.#workers.size;
-        this.#sendToSupervisor({ kind: 'clients', id: listId, list: { clients, terminated, isComplete } });
-      },
+      ([answer]) =>
+        this.#sendToSupervisor({
+          kind: 'clients',
+          id: listId,
+          response: answer?.kind === 'clients' ? answer.response : null,
+        }),
     );
   }
 

@@ -16,14 +16,7 @@ import {
 } from '@understudy/router';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
-import type {
-  ClientsRequest,
-  MessageFromProxy,
-  MessageToProxy,
-  ProxyStartMessage,
-  RouterClients,
-  StoreTopologyConfig,
-} from '../messages.ts';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, StoreTopologyConfig } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
 import { LoadSampler } from './load-sampler.ts';
@@ -77,7 +70,8 @@ export function runProxyWorker(
       case 'ask-clients':
         // A failed start is reported above.
         runningProxy.then(
-          server => send({ kind: 'clients', id: incoming.id, list: server.askClients(incoming.request) }),
+          async server =>
+            send({ kind: 'clients', id: incoming.id, response: await server.askClients(incoming.request) }),
           () => undefined,
         );
         return;
@@ -103,7 +97,7 @@ function ageMs(atNs: bigint): number {
 }
 
 interface RunningProxy {
-  askClients(request: ClientsRequest): RouterClients;
+  readonly askClients: ProxyServer['askClients'];
   reload(options: ProxyOptions): Promise<void>;
   stop(drainMs: number): Promise<void>;
 }
@@ -187,10 +181,7 @@ async function startProxy(
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {
-    askClients: request =>
-      request.kind === 'terminate'
-        ? { clients: [], terminated: server.terminateClients(request.filter), isComplete: true }
-        : { clients: server.listBackendClients(), isComplete: true },
+    askClients: server.askClients,
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);

@@ -10,7 +10,7 @@ export const ETCD_ROOT_USER = 'root';
 export const ETCD_PROXY_USER = 'proxy';
 
 /** The keys below the cluster's prefix that a proxy writes: its reports, its answers to members, and its events. */
-const PROXY_KEY_PREFIXES = ['notices/routers/', 'notices/heartbeats/', 'notices/clients-for-', 'news/'];
+const PROXY_KEY_PREFIXES = ['notices/routers/', 'notices/heartbeats/', 'news/'];
 
 /** The password is derived, so that a member needs only root's. */
 export function deriveEtcdProxyPassword(rootPassword: string): string {

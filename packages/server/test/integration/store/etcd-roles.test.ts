@@ -66,11 +66,11 @@ describe.runIf(has('etcd'))('an etcd with the files of `init`', () => {
       'permission denied',
     );
     await stores[0]!.compareAndSwap(revision, { ...state, secretsGeneration: 1 });
-    for (const topic of [ROUTERS_TOPIC, 'clients-for-n1']) await store.publishTopicMessage(topic, 'p1', {});
+    for (const topic of [ROUTERS_TOPIC, 'heartbeats']) await store.publishTopicMessage(topic, 'p1', {});
     expect(store.current.state.secretsGeneration).toBe(1);
   });
 
-  test.each(['state', 'members/n1', 'notices/secrets/n1', 'notices/client-requests/n1'])(
+  test.each(['state', 'members/n1', 'notices/secrets/n1', 'notices/settings/n1'])(
     'a proxy can neither write nor delete %s, with or without its password',
     async name => {
       for (const path of ['kv/put', 'kv/deleterange']) {

@@ -1,64 +1,109 @@
-// `understudy activity`: lists what runs on all members, and cancels or terminates it.
+// `understudy activity`: lists the clients of all routers and servers, and cancels or terminates them.
 
 import {
+  type ActivityAction,
+  type ActivityResponse,
+  type ClientFilter,
+  type ClientGroup,
   describeActivityGaps,
   describeBlocked,
-  EXIT_CODES,
-  type ExitCode,
-  formatMeasuredDuration,
-} from '@understudy/core/cluster';
-import type { ActivityAction, SessionActivity } from '../../../api/types.ts';
+  describeState,
+  type SessionActivity,
+  type StopResult,
+} from '@understudy/core/activity';
+import { EXIT_CODES, type ExitCode, formatMeasuredDuration } from '@understudy/core/cluster';
 import { connectToClusterOrProxy } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { formatTable, type TableColumn } from '../../output/table.ts';
 
-const TIMEOUT_MS = 10_000;
+const TIMEOUT_MS = 60_000;
 const MAX_CELL_LENGTH = 100;
+/** A longer list begins with counts, and is cut off here unless all rows are wanted. */
+const MAX_ROWS = 30;
 
-const column = (title: string, text: (row: SessionActivity) => string): TableColumn<SessionActivity> => ({
-  title,
-  align: 'left',
-  // Clients choose these texts, which must not control the operator's terminal.
-  cell: row =>
-    text(row)
-      .replace(/\p{Cc}/gu, ' ')
-      .slice(0, MAX_CELL_LENGTH) || '-',
-  dropPriority: 0,
-});
+/** Clients choose the texts, which must not control the operator's terminal. */
+const toPrintable = (text: string): string => text.replace(/\p{Cc}/gu, ' ');
 
-const COLUMNS = [
-  column('ID', row => row.id),
-  column('CLIENT', row => row.clientAddress),
-  column('APPLICATION', row => row.application),
-  column('ROLE', row => row.role),
-  column('DATABASE', row => row.database),
-  column('AGE', row => formatMeasuredDuration(row.ageMs)),
-  column('STATE', row => (row.waitEvent === null ? row.state : `waiting (${row.waitEvent})`)),
-  column('BLOCKS', row => describeBlocked(row.blocks, row.blocksReplay)),
-  column('STATEMENT', row => row.statement),
-];
+function formatRows<Row>(
+  rows: readonly Row[],
+  cells: Record<string, (row: Row) => string | number>,
+): readonly string[] {
+  const columns = Object.entries(cells)
+    .filter(([, cell]) => rows.some(row => cell(row) !== ''))
+    .map(
+      ([title, cell]): TableColumn<Row> => ({
+        title,
+        align: 'left',
+        cell: row => toPrintable(String(cell(row))).slice(0, MAX_CELL_LENGTH) || '-',
+        dropPriority: 0,
+      }),
+    );
+  return formatTable(rows, columns, Number.POSITIVE_INFINITY);
+}
 
-export async function run(
-  context: CommandContext,
-  options: CommonCliOptions & {
-    readonly action?: ActivityAction;
-    readonly id?: string;
-    readonly role?: string;
-    readonly database?: string;
-  },
-): Promise<ExitCode> {
+const formatSessions = (sessions: readonly SessionActivity[]): readonly string[] =>
+  formatRows(sessions, {
+    ID: row => row.id,
+    CLIENT: row => row.clientAddress,
+    APPLICATION: row => row.application,
+    ROLE: row => row.role,
+    DATABASE: row => row.database,
+    PROXY: row => row.proxy ?? '',
+    BACKENDS: row => row.backends.join(' '),
+    TRANSACTION: row => (row.transactionAgeMs === null ? '' : formatMeasuredDuration(row.transactionAgeMs)),
+    'IN STATE': row => formatMeasuredDuration(row.stateAgeMs),
+    STATE: describeState,
+    BLOCKS: describeBlocked,
+    'PINNED BY': row => row.pins.join(', '),
+    STATEMENT: row => row.statement,
+  });
+
+const formatGroups = (groups: readonly ClientGroup[]): readonly string[] =>
+  formatRows(groups, {
+    CLIENTS: row => row.clients,
+    APPLICATION: row => row.application,
+    ADDRESS: row => row.address,
+    ACTIVE: row => row.active,
+    'IDLE IN TRANSACTION': row => row.idleInTransaction,
+    PINNED: row => row.pinned,
+  });
+
+function formatList({ total, groups, sessions }: ActivityResponse): readonly string[] {
+  if (total === 0) return ['No client matches.'];
+  return [
+    ...(total > MAX_ROWS ? [...formatGroups(groups), ''] : []),
+    ...formatSessions(sessions),
+    ...(total > sessions.length ? [`These are ${sessions.length} of ${total} clients. --all shows the rest.`] : []),
+  ];
+}
+
+interface Options extends CommonCliOptions, Omit<ClientFilter, 'idleForMs'> {
+  readonly action?: ActivityAction;
+  /** In milliseconds. */
+  readonly idleFor?: number;
+  readonly all?: boolean;
+  readonly dryRun?: boolean;
+}
+
+export async function run(context: CommandContext, options: Options): Promise<ExitCode> {
   const { terminal } = context;
-  const { action, id, role, database, json } = options;
+  const { action, ids, application, address, role, database, inTransaction, pinned, blocking, dryRun, json } = options;
+  const filter = { application, address, role, database, idleForMs: options.idleFor, inTransaction, pinned, blocking };
   const client = await connectToClusterOrProxy(context, options, 'activity');
-  if (action !== undefined) {
-    const result = await client.performOperation('POST', '/activity', { action, id, role, database }, TIMEOUT_MS);
-    terminal.out(`${json ? JSON.stringify(result) : result.message}\n`);
-    return EXIT_CODES.ok;
+  const print = (result: object, lines: () => readonly string[]): void =>
+    terminal.out(`${json ? JSON.stringify(result) : lines().join('\n')}\n`);
+  const reportGaps = (list: ActivityResponse): ExitCode => {
+    const gaps = describeActivityGaps(list);
+    if (gaps !== '' && !json) terminal.err(`${toPrintable(gaps)}\n`);
+    return gaps === '' ? EXIT_CODES.ok : EXIT_CODES.degraded;
+  };
+  if (action === undefined) {
+    const list = await client.activity({ ...filter, limit: json || options.all ? undefined : MAX_ROWS }, TIMEOUT_MS);
+    print(list, () => formatList(list));
+    return reportGaps(list);
   }
-  const activity = await client.activity();
-  const lines = json ? [JSON.stringify(activity)] : formatTable(activity.sessions, COLUMNS, Number.POSITIVE_INFINITY);
-  terminal.out(`${lines.join('\n')}\n`);
-  const gaps = describeActivityGaps(activity.missingMembers, activity.hasAllClients);
-  if (gaps !== '' && !json) terminal.err(`${gaps}\n`);
-  return gaps === '' ? EXIT_CODES.ok : EXIT_CODES.degraded;
+  const request = { action, ...filter, ids: ids?.length ? ids : undefined, dryRun };
+  const result = await client.performOperation<StopResult>('POST', '/activity', request, TIMEOUT_MS);
+  print(result, () => [...(dryRun ? formatList(result) : []), result.message]);
+  return dryRun ? reportGaps(result) : EXIT_CODES.ok;
 }

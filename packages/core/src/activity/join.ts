@@ -1,0 +1,124 @@
+// Joins the routers' clients with the servers' backends, and finds out who blocks whom.
+
+import { redactStatement } from '../sql/index.ts';
+import type { RouterClient, ServerBackend, SessionActivity, WorkerActivity } from './types.ts';
+
+/** A backend that serves no client is listed once it has been busy for this long, as after its client has left. */
+const MIN_UNOWNED_AGE_MS = 1000;
+
+export interface MemberBackend extends ServerBackend {
+  readonly member: string;
+}
+
+export interface ActivityFacts {
+  readonly workers: readonly WorkerActivity[];
+  /** By `MEMBER/PID`. */
+  readonly backends: ReadonlyMap<string, MemberBackend>;
+  /** If false, a connection that seems direct may belong to a router's pool. */
+  readonly hasAllRouters: boolean;
+}
+
+type Row = { -readonly [Field in keyof SessionActivity]: SessionActivity[Field] };
+
+const NONE: readonly never[] = [];
+
+/** Returns the routers' clients, the direct connections, and each other backend that blocks one or stays busy. */
+export function joinActivity({ workers, backends, hasAllRouters }: ActivityFacts): SessionActivity[] {
+  const rowsByBackend = new Map<string, Row>();
+  const rows = workers.flatMap(worker => joinClients(worker, backends, rowsByBackend));
+  const pooled = new Set(workers.flatMap(each => [...each.holdersBefore, ...each.holdersAfter].map(([key]) => key)));
+  const blockers = new Map([...backends].map(([key, backend]) => [key, findBlockers(backend, backends)]));
+  const blocking = new Set([...blockers.values()].flat());
+  for (const [key, backend] of backends) {
+    if (rowsByBackend.has(key) || backend.kind === 'startup') continue;
+    const isDirect = backend.kind === 'user' && !pooled.has(key);
+    const staysBusy = backend.kind !== 'protected' && (backend.transactionAgeMs ?? 0) >= MIN_UNOWNED_AGE_MS;
+    if (!isDirect && !staysBusy && !blocking.has(key) && backend.blocksReplay === 'no') continue;
+    const id = isDirect && hasAllRouters ? key : `${key}/${backend.transactionTag}`;
+    const statement = redactStatement(backend.statement);
+    const row = createRow({ ...backend, id, statement, pins: NONE, lastRoute: '' }, null, null);
+    attach(row, key, backend);
+    rows.push(row);
+    rowsByBackend.set(key, row);
+  }
+  linkBlockers(blockers, rowsByBackend);
+  return rows;
+}
+
+function joinClients(
+  { proxy, worker, clients, holdersBefore, holdersAfter }: WorkerActivity,
+  backends: ActivityFacts['backends'],
+  rowsByBackend: Map<string, Row>,
+): Row[] {
+  const rows = new Map(clients.map(client => [client.id, createRow(client, proxy, worker)]));
+  const earlier = new Map(holdersBefore);
+  for (const [key, id] of holdersAfter) {
+    const row = id !== null && earlier.get(key) === id ? rows.get(id) : undefined;
+    if (row === undefined) continue;
+    attach(row, key, backends.get(key));
+    rowsByBackend.set(key, row);
+  }
+  return [...rows.values()];
+}
+
+const createRow = (client: RouterClient, proxy: string | null, worker: number | null): Row => ({
+  id: client.id,
+  proxy,
+  worker,
+  clientAddress: client.clientAddress,
+  application: client.application,
+  role: client.role,
+  database: client.database,
+  tls: client.tls,
+  connectedMs: client.connectedMs,
+  state: client.state,
+  stateAgeMs: client.stateAgeMs,
+  stateTag: client.stateTag,
+  transactionAgeMs: client.transactionAgeMs,
+  waitEvent: client.waitEvent,
+  pins: client.pins,
+  lastRoute: client.lastRoute,
+  statement: client.statement,
+  backends: NONE,
+  blocks: NONE,
+  blockedBy: NONE,
+  blocksReplay: 'no',
+});
+
+function attach(row: Row, key: string, backend: ServerBackend | undefined): void {
+  row.backends = [...row.backends, key];
+  if (backend === undefined) return;
+  if (row.state === 'active') row.waitEvent = backend.waitEvent ?? row.waitEvent;
+  if (backend.blocksReplay !== 'no') row.blocksReplay = backend.blocksReplay;
+}
+
+/** Returns the backends that this one waits for, or a description where the blocker is no backend. */
+function findBlockers(waiter: MemberBackend, backends: ActivityFacts['backends']): readonly string[] {
+  return waiter.blockerPids.flatMap(pid => {
+    if (pid === 0) return 'prepared transaction';
+    const key = `${waiter.member}/${pid}`;
+    if (backends.get(key)?.kind !== 'startup') return key;
+    // The startup process takes a lock for a transaction on the primary (StandbyAcquireAccessExclusiveLock in
+    // standby.c), and releases it only when it has replayed that transaction's end.
+    const causes = [...backends].filter(([, { member, blocksReplay, lockedRelations }]) =>
+      member === waiter.member ? blocksReplay === 'yes' : lockedRelations.includes(waiter.awaitedRelation ?? ''),
+    );
+    return causes.length > 0 ? causes.map(([cause]) => cause) : 'replay';
+  });
+}
+
+function linkBlockers(blockers: ReadonlyMap<string, readonly string[]>, rowsByBackend: ReadonlyMap<string, Row>): void {
+  const waiters = new Map<Row, Set<string>>();
+  for (const [key, keys] of blockers) {
+    const waiter = rowsByBackend.get(key);
+    const ids = new Set(waiter?.blockedBy);
+    for (const blockerKey of keys) {
+      const blocker = rowsByBackend.get(blockerKey);
+      if (blocker === waiter) continue;
+      ids.add(blocker?.id ?? blockerKey);
+      if (blocker) waiters.set(blocker, (waiters.get(blocker) ?? new Set<string>()).add(waiter?.id ?? key));
+    }
+    if (waiter) waiter.blockedBy = [...ids];
+  }
+  for (const [blocker, ids] of waiters) blocker.blocks = [...ids];
+}

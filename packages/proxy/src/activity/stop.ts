@@ -1,0 +1,126 @@
+// Cancels or terminates sessions, and then lists them again to see which have really ended.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  type ActivityAction,
+  buildSignalSql,
+  type MemberBackend,
+  type SessionActivity,
+  type SignalTarget,
+  type StopRequest,
+} from '@understudy/core/activity';
+import {
+  type ActivitySnapshot,
+  type AnsweringWorker,
+  askWorker,
+  collectActivity,
+  PAGE_SIZE,
+  QUERY_TIMEOUT_MS,
+} from './collect.ts';
+
+/** The pauses before each check that the sessions have ended. */
+const CHECK_DELAYS_MS = [20, 100, 400, 1000, 2000];
+
+export interface StopOutcome {
+  readonly stopped: number;
+  /** The sessions that were not seen to end. The rest had ended or moved on before the signal. */
+  readonly remaining: readonly SessionActivity[];
+}
+
+/** Two proxies may issue the same ID. A direct connection's ID depends on whether all routers have answered. */
+const getKey = ({ id, proxy, clientAddress, backends }: SessionActivity): string =>
+  proxy === null ? `${backends}` : `${id} ${clientAddress}`;
+
+export async function stopSessions(
+  snapshot: ActivitySnapshot,
+  sessions: readonly SessionActivity[],
+  request: StopRequest,
+): Promise<StopOutcome> {
+  const { action } = request;
+  const dependsOnStatement = action === 'cancel' || request.idleForMs !== undefined;
+  // The routers come first, because they would open new connections for their clients.
+  const clients = (
+    await Promise.all(snapshot.workers.map(each => signalClients(each, sessions, action, dependsOnStatement)))
+  ).flat();
+  const others = sessions.filter(({ proxy }) => proxy === null);
+  const toTargets = ({ id, proxy, backends }: SessionActivity): MemberTarget[] =>
+    backends.flatMap(key => {
+      const backend = snapshot.backends.get(key);
+      const dependsOnTransaction = id !== key || request.blocking || request.inTransaction;
+      const unchanged =
+        proxy === null && dependsOnStatement ? 'statement' : dependsOnTransaction ? 'transaction' : 'process';
+      return backend ? { backend, unchanged } : [];
+    });
+  // A router only closes its client's connections and cancels their statements, which a function can ignore.
+  const withBackends = action === 'terminate' ? [...clients, ...others] : others;
+  const changed = await signalBackends(snapshot, action, withBackends.flatMap(toTargets));
+  const signalled = [...clients, ...others.filter(({ backends }) => !backends.some(key => changed.has(key)))];
+
+  let remaining = signalled;
+  for (const delayMs of CHECK_DELAYS_MS) {
+    if (remaining.length === 0) break;
+    await sleep(delayMs);
+    const later = await collectActivity([...new Set(snapshot.workers.map(each => each.router))], snapshot.servers);
+    const listed = new Map(later.sessions.map(each => [getKey(each), each]));
+    remaining = remaining.filter(session => {
+      const now = listed.get(getKey(session));
+      if (!hasAnswered(later, session, snapshot)) return true;
+      if (action === 'cancel') return now?.stateTag === session.stateTag;
+      return now !== undefined || session.backends.some(key => later.backends.has(key) && !changed.has(key));
+    });
+    if (later.gaps.missingMembers.length + later.gaps.missingProxies.length > 0) break;
+  }
+  return { stopped: signalled.length - remaining.length, remaining };
+}
+
+/** True if the session's absence from `later` would prove something. */
+function hasAnswered(later: ActivitySnapshot, session: SessionActivity, earlier: ActivitySnapshot): boolean {
+  const members = session.backends.flatMap(key => earlier.backends.get(key)?.member ?? []);
+  return (
+    members.every(member => later.servers.some(each => each.member === member)) &&
+    (session.proxy === null || later.workers.some(each => serves(each, session)))
+  );
+}
+
+const serves = ({ proxy, worker }: AnsweringWorker, session: SessionActivity): boolean =>
+  session.proxy === proxy && session.worker === worker;
+
+/** Resolves to the worker's clients among `sessions` that it has signalled, or may have. */
+async function signalClients(
+  worker: AnsweringWorker,
+  sessions: readonly SessionActivity[],
+  action: ActivityAction,
+  dependsOnStatement: boolean,
+): Promise<SessionActivity[]> {
+  const own = sessions.filter(session => serves(worker, session));
+  const signalled: SessionActivity[] = [];
+  for (let start = 0; start < own.length; start += PAGE_SIZE) {
+    const page = own.slice(start, start + PAGE_SIZE);
+    const targets = page.map(({ id, stateTag }) => (dependsOnStatement ? { id, stateTag } : { id }));
+    const request = { kind: 'stop-clients', workerIndex: worker.worker - 1, action, targets } as const;
+    const response = await askWorker(worker.router, request).catch(() => null);
+    if (response === null) return [...signalled, ...own.slice(start)];
+    signalled.push(...page.filter(({ id }) => response.signalled?.includes(id)));
+  }
+  return signalled;
+}
+
+type MemberTarget = SignalTarget & { readonly backend: MemberBackend };
+
+/** Resolves to the targets, as `MEMBER/PID`, that their server has found changed or gone. Never rejects. */
+export async function signalBackends(
+  { servers }: ActivitySnapshot,
+  action: ActivityAction,
+  targets: readonly MemberTarget[],
+): Promise<ReadonlySet<string>> {
+  const changed = new Set<string>();
+  await Promise.allSettled(
+    servers.map(async ({ member, query }) => {
+      const own = targets.filter(({ backend }) => backend.member === member && backend.kind !== 'protected');
+      if (own.length === 0) return;
+      const found = JSON.parse((await query(buildSignalSql(action, own), QUERY_TIMEOUT_MS)) ?? '') as object;
+      for (const { backend } of own) if (!(backend.pid in found)) changed.add(`${member}/${backend.pid}`);
+    }),
+  );
+  return changed;
+}
