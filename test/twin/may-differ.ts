@@ -295,6 +295,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A terminated backend',
+    how: '`pg_terminate_backend` ends the client that has a statement, a transaction or session state on that backend. An idle or shared backend has no such client, and a transaction that has only read may have no backend. In its first 250 ms, a statement may be retried instead, if it is a usually quick read or the server has sent nothing for it yet. `understudy activity terminate` ends the client itself.',
+    why: 'A signal for an idle backend must not end the client that gets the backend a moment later.',
+    allows: null,
+  },
+  {
     what: 'The sender of a notification',
     how: "A client's own notifications carry the process ID that it knows. Notifications from other clients carry server process IDs, which no client was given.",
     why: 'By the time a notification arrives, another client may be using the connection that sent it.',

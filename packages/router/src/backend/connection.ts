@@ -62,11 +62,13 @@ import { WriteBuffer } from './write-buffer.ts';
  * order of the backend's messages.
  */
 export interface BackendConnectionOwner {
-  /**
-   * True if the owner is a single client's session. If the server terminates the backend (for example by
-   * pg_terminate_backend), that session must end too. Other owners just take another connection.
-   */
+  /** True if the owner is a single client's session. */
   readonly isSession?: true;
+  /**
+   * Called when a FATAL ErrorResponse arrives. The returned function is called before `onLost`, also if the connection
+   * has changed hands by then. Its argument is a `SessionEnded` if the server has ended only this backend.
+   */
+  onFatalError?(from: BackendConnection, frame: Buffer): ((cause: Error) => void) | undefined;
   /**
    * Called with the responses to a client's messages. Adjacent acknowledgements, row descriptions and rows come as one
    * range, and `type` is that of its last message. Any other message comes alone, and a large row comes in parts.
@@ -218,10 +220,15 @@ class Connection implements FrameHandler {
   parameters: ReadonlyMap<string, string> = NO_REPORTED_PARAMETERS;
   pool: BackendConnectionPool | null = null;
   #owner = NO_OWNER;
+  #lender: BackendConnectionOwner | null = null;
   /** Time at which the connection was last returned to its pool. */
   idleSinceMs = 0;
   /** True from checkout until the session's first ReadyForQuery on this connection. */
   isAwaitingFirstResponse = true;
+  /** True if the backend has begun a response that its ReadyForQuery has not ended. Errors do not count. */
+  isMidResponse = false;
+  /** See `BackendConnectionOwner.onFatalError`. */
+  #onCauseKnown: ((cause: Error) => void) | undefined;
   #hasSentLivenessCheck = false;
   /** Changes with every restart or crash recovery of the server. Null if it has not been queried yet. */
   serverRunId: ServerRunId | null = null;
@@ -256,6 +263,8 @@ class Connection implements FrameHandler {
   isNew = true;
   /** True from {@link beginEarly} until the transaction's first statement or its rollback. */
   hasEarlyBegin = false;
+  /** True from {@link beginEarly} until the connection returns to its pool. */
+  wasBegunEarly = false;
   isLost = false;
 
   private constructor(options: BackendConnectOptions, { socket, parameters, key, salt = null }: AuthenticatedSocket) {
@@ -359,8 +368,10 @@ class Connection implements FrameHandler {
   /** Gives the connection to `borrower` until the returned function is called. The owner then learns of a loss. */
   lendTo(borrower: BackendConnectionOwner): () => void {
     const owner = this.#owner;
+    this.#lender = owner;
     this.#owner = borrower;
     return () => {
+      this.#lender = null;
       this.#owner = owner;
       if (this.closeReason.error !== null) owner.onLost?.(this, this.closeReason.error);
     };
@@ -371,6 +382,7 @@ class Connection implements FrameHandler {
     this.#owner = NO_OWNER;
     this.idleSinceMs = performance.now();
     this.isNew = false;
+    this.wasBegunEarly = false;
     this.statementCache.onRelease();
   }
 
@@ -510,6 +522,7 @@ class Connection implements FrameHandler {
     await this.run(frontend.encodeQuery(sql));
     this.status = 'I';
     this.hasEarlyBegin = true;
+    this.wasBegunEarly = true;
   }
 
   /** Returns true, once, if {@link beginEarly} has begun a transaction. */
@@ -661,11 +674,14 @@ class Connection implements FrameHandler {
     const { head, audience } = pending;
     const joinsRange = JOINABLE_TYPES[type] === true && audience === 'client';
     if (range.chunk !== null && !(joinsRange && range.chunk === chunk && range.end === start)) this.#deliverRange();
-    if (type === BackendMessageType.errorResponse) this.closeReason.recordErrorResponse(chunk.subarray(start, end));
+    if (type === BackendMessageType.errorResponse) this.#recordError(chunk.subarray(start, end));
     // If no response is pending, an error is the server's explanation of why it is about to close the connection.
     if (ASYNC_TYPES[type] || (head === undefined && type === BackendMessageType.errorResponse))
       return this.#onAsyncMessage(type, chunk, start, end);
     if (type === BackendMessageType.readyForQuery && audience !== 'background') this.#onReady(chunk, start);
+    // The router makes up some ParseComplete messages.
+    if (type !== BackendMessageType.parseComplete && type !== BackendMessageType.errorResponse)
+      this.isMidResponse = type !== BackendMessageType.readyForQuery && audience !== 'background';
     this.#lastResponse = head;
     pending.consume(type);
     if (joinsRange) {
@@ -681,6 +697,13 @@ class Connection implements FrameHandler {
       if (frame !== null) this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
     }
     if (pending.isHeadSynthetic) this.#completeSyntheticParse();
+  }
+
+  #recordError(frame: Buffer): void {
+    this.closeReason.recordErrorResponse(frame);
+    const { fatalError } = this.closeReason;
+    if (fatalError !== null && !this.isLost)
+      this.#onCauseKnown ??= (this.#lender ?? this.#owner).onFatalError?.(this, fatalError);
   }
 
   #deliverRange(): void {
@@ -776,9 +799,10 @@ class Connection implements FrameHandler {
     while (this.#input.kind === 'held') this.#input.release();
     const fatalError = this.closeReason.fatalError;
     if (this.#input.kind === 'pinging') return;
-    if (this.isLost || fatalError === null || this.#owner.isSession !== true) return this.#markLost(error, true);
+    const needsCause = this.#owner.isSession || this.#onCauseKnown !== undefined;
+    if (this.isLost || fatalError === null || !needsCause) return this.#markLost(error, true);
     const terminationScope = classifyFatalError(fatalError);
-    const ended = new SessionEnded(fatalError, performance.now());
+    const ended = new SessionEnded(fatalError);
     if (terminationScope === 'session') return this.#markLost(ended);
     if (terminationScope === 'server') return this.#markLost(error, true);
     this.#input = { kind: 'pinging' };
@@ -806,6 +830,7 @@ class Connection implements FrameHandler {
     if (isOneOfSeveral || this.closeReason.reportedPostmasterDeath) reportServerCrash(this.address);
     const wasRunning = this.#pendingResponses.size > 0;
     this.#pendingResponses.failAll();
+    this.#onCauseKnown?.(reason);
     this.#owner.onLost?.(this, reason);
     this.pool?.onConnectionClosed(this, isUnexpected, wasRunning);
   }

@@ -25,16 +25,14 @@ export function toQueryError(fields: ErrorFields): Error {
 
 /**
  * Indicates that the server terminated this one session but is itself still running. `fatalError` is the ErrorResponse
- * that the server sent, and `closedAtMs` is the value of `performance.now()` when the connection closed.
+ * that the server sent.
  */
 export class SessionEnded extends Error {
   override readonly name = 'SessionEnded';
   readonly fatalError: Buffer;
-  readonly closedAtMs: number;
 
-  constructor(fatalError: Buffer, closedAtMs: number) {
+  constructor(fatalError: Buffer) {
     super(readErrorFields(fatalError).message);
     this.fatalError = fatalError;
-    this.closedAtMs = closedAtMs;
   }
 }

@@ -41,12 +41,7 @@ import type { StartupSettingResets } from '../state/resets.ts';
 import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
 import type { SessionContext } from './session-context.ts';
-
-/**
- * A read that runs longer than this counts as long-running: an operator may look for it in pg_stat_activity and cancel
- * it.
- */
-const LONG_READ_THRESHOLD_MS = 1_000;
+import { isTerminationMeantForHolder } from './termination.ts';
 
 /**
  * SQLSTATE of "invalid configuration parameter name", raised when a loaded library has reserved the prefix of a custom
@@ -96,6 +91,8 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
+  /** The session may dispatch again; see {@link InFlightQueue.pendingTerminationCount}. */
+  onTerminationRuledOut(): void;
   /** More data can be sent to a backend, because its socket has drained. */
   onBackendDrained(): void;
   /** See `BackendConnectionOwner.getUnfinishedWork`. */
@@ -122,6 +119,8 @@ type Entry = { -readonly [Field in keyof InFlightRequest]: InFlightRequest[Field
 /** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
 export class InFlightQueue extends Deque<InFlightRequest> implements BackendConnectionOwner {
   readonly isSession = true;
+  /** Backends whose FATAL error ends the session, unless their server is stopping. No request may start meanwhile. */
+  pendingTerminationCount = 0;
   /** Set before the session gets its first connection. */
   #observer!: InFlightObserver;
   readonly #client: ClientStream;
@@ -288,7 +287,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
         !entry.hasCompletedStatement &&
         !(entry.statusBefore === 'I' && describeRequest(entry.request).mayCommitInternally);
       // Do not forward a shutdown error (class 57P0, except the idle session timeout 57P05). The connection is about to
-      // close, and `onLost` then decides whether to retry or fail.
+      // close, and its cause then decides whether to retry or fail.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
       this.#sendWithheld(entry);
       this.#client.addRange(chunk, start, end);
@@ -487,19 +486,18 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.#observer.onBackendDrained();
   }
 
-  /**
-   * Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection
-   * earlier. An operator chooses the backend from pg_stat_activity some time before terminating it, so a statement that
-   * has only just started is unlikely to be the target. If no request is in flight, this session counts as the target
-   * only if it has state on the connection.
-   */
-  #isTerminationMeantForOtherClient(from: BackendConnection, { closedAtMs }: SessionEnded): boolean {
-    const entry = this.head;
-    const hasState = this.#observer.hasStateOn(from);
-    if (entry === undefined) return !hasState;
-    if (entry.responseStarted || entry.hasCompletedStatement || closedAtMs - entry.sentAtMs >= LONG_READ_THRESHOLD_MS)
-      return false;
-    return from.isAwaitingFirstResponse || !hasState;
+  onFatalError(from: BackendConnection, frame: Buffer): ((cause: Error) => void) | undefined {
+    const running = this.head?.connection === from ? this.head : null;
+    if (!isTerminationMeantForHolder(from, frame, running, this.#observer.hasStateOn(from))) return undefined;
+    this.pendingTerminationCount += 1;
+    return cause => {
+      this.pendingTerminationCount -= 1;
+      if (!(cause instanceof SessionEnded) || this.#observer.findReplayCancelReason(from) !== null)
+        return void setImmediate(() => this.#observer.onTerminationRuledOut());
+      // If the client has received only part of a row, it would read the error as the rest of that row.
+      if (!this.head?.connection.isMidRow) this.#client.add(cause.fatalError);
+      this.#observer.onSessionEnded();
+    };
   }
 
   getUnfinishedWork(on: BackendConnection): UnfinishedWork | null {
@@ -507,16 +505,6 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   }
 
   onLost(from: BackendConnection, cause: Error): void {
-    if (
-      cause instanceof SessionEnded &&
-      this.#observer.findReplayCancelReason(from) === null &&
-      !this.#isTerminationMeantForOtherClient(from, cause)
-    ) {
-      // If the client has received only part of a row, it would read the error as the rest of that row.
-      if (!from.isMidRow) this.#client.add(cause.fatalError);
-      this.#observer.onSessionEnded();
-      return;
-    }
     const lost: InFlightRequest[] = [];
     for (const entry of this.clear()) {
       if (entry.connection === from) lost.push(entry);

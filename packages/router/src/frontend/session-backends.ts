@@ -159,7 +159,11 @@ export class SessionBackends {
   /** Keeps a checked-out connection for a later {@link attach}. It has run no request, so its loss needs no recovery. */
   reserve(connection: BackendConnection): void {
     this.reserved = connection;
-    connection.checkOut({ onResponse: () => undefined, onLost: () => this.detach(connection) });
+    connection.checkOut({
+      onResponse: () => undefined,
+      onFatalError: (from, frame) => this.#owner.onFatalError?.(from, frame),
+      onLost: () => this.detach(connection),
+    });
   }
 
   /** Makes a checked-out connection the one that runs the session's requests. */

@@ -362,6 +362,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.end();
   }
 
+  onTerminationRuledOut(): void {
+    if (!this.#loop.ended) this.#loop.resume();
+  }
+
   onBackendDrained(): void {
     this.#loop.processQueue();
   }
@@ -382,10 +386,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   hasStateOn(connection: BackendConnection): boolean {
-    const { state, backends } = this.#components;
+    const { context, state, backends } = this.#components;
     // The client's own status says nothing, because its BEGIN may not have reached this backend.
     if (connection.status !== 'I') return true;
-    return connection.role === 'primary' && (state.pins.hasState || backends.user.connectionSharing === 'dedicated');
+    const isExclusive = backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session';
+    return connection.role === 'primary' && (state.pins.hasState || isExclusive);
   }
 
   hasCustomSetting(name: string): boolean {

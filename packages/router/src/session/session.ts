@@ -398,6 +398,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { queue } = this.#components;
     const canDispatch = this.#dispatcher.settle();
     if (this.#ended || !this.#lossHandler.handleLoss() || this.#waiter.isWaiting) return false;
+    if (this.#components.inFlight.pendingTerminationCount > 0) return false;
     if (this.#components.state.pins.awaitsCatalog && !this.#outcomeHandler.auditor.reviewUnknownRequests())
       return false;
     const request = queue.head ?? queueReplayTrigger(this.#components);

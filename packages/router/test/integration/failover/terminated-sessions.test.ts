@@ -161,42 +161,46 @@ test('sessions that are terminated together cause one ping of their server, and 
 
 describe.each(byTier({ quick: ['replica'], full: ['primary', 'replica'] }))('on a %s', role => {
   test.each([
-    [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
-    [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],
-  ])('a read that is terminated after %i ms %s, however long the check takes', async (elapsedMs, _, outcome) => {
-    const c = await connectClient(fixture);
-    await waitForCatalog(c);
-    await c.query(`set understudy.route = '${role}'`);
-    const members = role === 'primary' ? [fixture.primary] : fixture.replicas;
-    const observers = await Promise.all(members.map(connectTo));
-    const admin = await connectTo(fixture.primary);
-    /** Takes a lock that the replicas also hold, once they have replayed its WAL record. */
-    const lock = async (table: string): Promise<void> => {
-      await admin.query(`LOCK ${table}; SELECT pg_switch_wal()`);
-      const findLock = `SELECT FROM pg_locks WHERE relation = '${table}'::regclass AND mode = 'AccessExclusiveLock'`;
-      for (const observer of observers)
-        await until(`${table} is locked`, async () => (await observer.query(findLock)).rowCount === 1);
-    };
-    await admin.query('BEGIN');
-    await lock('t');
-    const sentAtMs = Math.ceil(performance.now());
-    const clock = vi.spyOn(performance, 'now').mockReturnValue(sentAtMs);
-    onTestFinished(() => clock.mockRestore());
-    const reading = c.query("select 'slow' from t").catch((error: Error) => error);
-    const reader = "FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
-    const observer = await until('the read waits', async () => {
-      for (const candidate of observers)
-        if ((await candidate.query(`SELECT ${reader}`)).rowCount === 1) return candidate;
-      return undefined;
-    });
+    [249, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
+    [250, 'ends its session', { severity: 'FATAL', code: '57P01' }],
+  ])(
+    'a usually quick read that is terminated after %i ms %s, however long the check takes',
+    async (elapsedMs, _, outcome) => {
+      const c = await connectClient(fixture);
+      await waitForCatalog(c);
+      await c.query(`set understudy.route = '${role}'`);
+      const members = role === 'primary' ? [fixture.primary] : fixture.replicas;
+      const observers = await Promise.all(members.map(connectTo));
+      const admin = await connectTo(fixture.primary);
+      /** Takes a lock that the replicas also hold, once they have replayed its WAL record. */
+      const lock = async (table: string): Promise<void> => {
+        await admin.query(`LOCK ${table}; SELECT pg_switch_wal()`);
+        const findLock = `SELECT FROM pg_locks WHERE relation = '${table}'::regclass AND mode = 'AccessExclusiveLock'`;
+        for (const observer of observers)
+          await until(`${table} is locked`, async () => (await observer.query(findLock)).rowCount === 1);
+      };
+      const sentAtMs = Math.ceil(performance.now());
+      const clock = vi.spyOn(performance, 'now').mockReturnValue(sentAtMs);
+      onTestFinished(() => clock.mockRestore());
+      await c.query("select 'slow' from t");
+      await admin.query('BEGIN');
+      await lock('t');
+      const reading = c.query("select 'slow' from t").catch((error: Error) => error);
+      const reader = "FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
+      const observer = await until('the read waits', async () => {
+        for (const candidate of observers)
+          if ((await candidate.query(`SELECT ${reader}`)).rowCount === 1) return candidate;
+        return undefined;
+      });
 
-    // The replicas replay this lock before the clock advances, because the router moves old reads if replay lags.
-    await lock('pg_db_role_setting');
-    clock.mockReturnValue(sentAtMs + elapsedMs);
-    await observer.query(`SELECT pg_terminate_backend(pid, 60000) ${reader}`);
-    await waitForBlockedLogin(observer);
-    clock.mockReturnValue(sentAtMs + elapsedMs + 500);
-    await admin.query('COMMIT');
-    expect(await reading).toMatchObject(outcome);
-  });
+      // The replicas replay this lock before the clock advances, because the router moves old reads if replay lags.
+      await lock('pg_db_role_setting');
+      clock.mockReturnValue(sentAtMs + elapsedMs);
+      await observer.query(`SELECT pg_terminate_backend(pid, 60000) ${reader}`);
+      await waitForBlockedLogin(observer);
+      clock.mockReturnValue(sentAtMs + elapsedMs + 500);
+      await admin.query('COMMIT');
+      expect(await reading).toMatchObject(outcome);
+    },
+  );
 });
