@@ -296,7 +296,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'A terminated backend',
-    how: '`pg_terminate_backend` ends the client that has a statement, a transaction or session state on that backend. An idle or shared backend has no such client, and a transaction that has only read may have no backend. In its first 250 ms, a statement may be retried instead, if it is a usually quick read or the server has sent nothing for it yet. `understudy activity terminate` ends the client itself.',
+    how: '`pg_terminate_backend` ends the client that has a statement, a transaction or session state on that backend. An idle or shared backend has no such client, and a transaction that has only read may have no backend. In its first 250 ms, a statement may be retried instead, if it is a usually quick read or the server has sent nothing for it yet. A client whose commit was waiting for a standby stays connected, and gets the outcome. `understudy activity terminate` ends the client itself.',
     why: 'A signal for an idle backend must not end the client that gets the backend a moment later.',
     allows: null,
   },
