@@ -156,7 +156,7 @@ export class SessionBackends {
     }
   }
 
-  /** Keeps a checked-out connection for a later {@link attach}. It has run no request, so its loss needs no recovery. */
+  /** Keeps a connection for a later {@link attach}. It has run no request, so its loss needs no recovery. */
   reserve(connection: BackendConnection): void {
     this.reserved = connection;
     connection.checkOut({
