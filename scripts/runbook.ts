@@ -13,6 +13,7 @@ const GUIDES: readonly (readonly [RegExp, string])[] = [
   [/^(slot|subscription)-/, '[logical replication](operating/logical-replication.md)'],
   [/^setting/, '[settings](operating/settings-and-restarts.md)'],
   [/^(connections|vacuum)-/, '[clients](operating/clients.md)'],
+  [/^router-full/, '[a full router](pooling.md#a-full-router)'],
   [/^access-/, '[access rules](operating/access.md)'],
   [/-damaged$|^(data|rebuild|repair)-/, '[damaged data](operating/administration.md#damaged-data)'],
   [/^(primary|replica|election|needs|only|writes)-/, '[failover](failover.md#what-you-can-predict)'],

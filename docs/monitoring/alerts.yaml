@@ -115,6 +115,14 @@ groups:
           summary: A worker of {{ $labels.instance }} is almost never idle.
           description: Statements wait in the router. Raise `proxy.workers` where cores are idle, or add proxies.
           runbook: docs/runbook.md#understudyrouterbusy
+      - alert: UnderstudyRouterRefusesClients
+        expr: increase(understudy_router_refused_clients_total[5m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A router has refused clients at `proxy.maxClients` in the last 5 minutes.
+          description: "The alarm `router-full` in `understudy events` names the largest user, and the command that ends its clients."
+          runbook: docs/runbook.md#understudyrouterrefusesclients
       - alert: UnderstudyPoolShort
         expr: sum by (instance, member, role) (understudy_router_pool_waiting) > 0
         for: 1m

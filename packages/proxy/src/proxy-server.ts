@@ -19,6 +19,7 @@ import {
   serversReplacedError,
   shutdownDuringRequestError,
   shutdownError,
+  tooManyClientsError,
   toStartupFailure,
 } from '@understudy/router';
 import { type BackendCancelKey, backend } from '@understudy/wire';
@@ -34,6 +35,7 @@ import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
 import { PendingSockets } from './auth/pending-sockets.ts';
 import { pipeReplicationClientToPrimary, type WalSender } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
+import { ClientLimit } from './client-limit.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import { getProxyName, type ProxyOptions } from './options.ts';
@@ -61,6 +63,7 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #instance = randomUUID();
+  readonly #limit: ClientLimit;
   readonly #sockets = new Set<Socket>();
   readonly #peers: ProxyPeers;
   /** The authenticated connections from other proxies. A drain does not wait for them. */
@@ -90,6 +93,7 @@ export class ProxyServer {
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
     this.#peers = new ProxyPeers(this.#options, workerContext, message => onEvent({ kind: 'warning', message }));
+    this.#limit = new ClientLimit(this.#options, this.#clients, workerContext);
     this.#pendingSockets = new PendingSockets(this.#options);
     this.#log = log;
     this.#failedLogins = new FailedLoginLog(log);
@@ -168,7 +172,7 @@ export class ProxyServer {
     );
     this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(
-      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers, this.askClients),
+      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers, this.askClients, this.#limit),
     );
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
@@ -270,6 +274,7 @@ export class ProxyServer {
     const context = components?.router.context;
     return {
       clients: this.#clients.size,
+      full: this.#limit.report(performance.now()),
       held: context?.topologyTracker.heldCount ?? 0,
       writes: this.#stats.writes,
       reads: Object.fromEntries(this.#stats.reads),
@@ -430,6 +435,10 @@ export class ProxyServer {
     };
     this.#pendingSockets.remove(plainSocket);
     try {
+      if (!this.#limit.admit(client, performance.now())) {
+        this.#stats.totals.refusedClients += 1;
+        throw tooManyClientsError();
+      }
       if (client.kind === 'session') await this.#startSession(client, key, onEnd);
       else await this.#startReplication(client, key, onEnd);
     } catch (error) {

@@ -1,6 +1,6 @@
 // The statistics that a proxy reports to its supervisor.
 
-import type { ExternalClusterStatus, RouterTraffic } from '@understudy/core/routing';
+import type { ClientGroup, ExternalClusterStatus, RouterTraffic } from '@understudy/core/routing';
 
 /** Counters since the proxy started, and current gauges. */
 export interface ProxyStats extends RouterTraffic {
@@ -11,6 +11,8 @@ export interface ProxyStats extends RouterTraffic {
   /** Number of reads served by each member, including the primary. */
   readonly reads: Readonly<Record<string, number>>;
   readonly listening: { readonly host: string; readonly port: number } | null;
+  /** Present while the router is at `maxClients`, and for some seconds afterwards. */
+  readonly full?: { readonly maxClients: number; readonly groups: readonly ClientGroup[] } | undefined;
   /** Present only for servers that Understudy does not manage. */
   readonly externalCluster?: ExternalClusterStatus | undefined;
 }

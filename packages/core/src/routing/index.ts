@@ -11,6 +11,7 @@ export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from '
 export * from './checkout/decide-checkout.ts';
 export * from './checkout/leftovers.ts';
 export * from './choose-server.ts';
+export * from './client-limit.ts';
 export * from './commit-bound.ts';
 export * from './commit-status.ts';
 export * from './connection-url.ts';

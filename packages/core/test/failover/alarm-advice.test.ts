@@ -12,7 +12,7 @@ import {
 import { buildState, healthyReports, memberSpec, replica, report } from './view-builder.ts';
 
 /** Commands that `checkOperation` does not govern. */
-const OTHER_COMMANDS = /^(logs|status|events|config|init|machine (status|recover)|proxy|up)\b/;
+const OTHER_COMMANDS = /^(activity|logs|status|events|config|init|machine (status|recover)|proxy|up)\b/;
 
 const requestsFor = (id: string): Record<string, OperationRequest> => ({
   switchover: { kind: 'switchover', to: null },

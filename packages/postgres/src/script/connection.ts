@@ -52,7 +52,12 @@ export class ScriptConnection {
 
   private constructor(login: ScriptLogin) {
     this.login = login;
-    this.#client = new pg.Client({ ...login, connectionTimeoutMillis: CONNECT_TIMEOUT_MS });
+    // This client stands in for psql, for which a full router keeps its last slots.
+    this.#client = new pg.Client({
+      ...login,
+      fallback_application_name: 'psql',
+      connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
+    });
     closeIfPeerIsLost(this.#client.connection.stream as Socket);
     // The running or the next statement reports the error.
     this.#client.on('error', () => undefined);

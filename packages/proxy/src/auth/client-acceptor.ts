@@ -1,5 +1,5 @@
-// Takes a new client connection through TLS, the startup message and authentication, and enforces the connection
-// limits.
+// Takes a new client connection through TLS, the startup message and authentication, and enforces its role's
+// connection limit.
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -14,7 +14,6 @@ import {
   protocolViolationError,
   resolveLoginSettings,
   roleConnectionLimitError,
-  tooManyClientsError,
   tooManyFailedLoginsError,
   wrongPasswordError,
 } from '@understudy/router';
@@ -59,12 +58,6 @@ export type AcceptResult =
   | { readonly kind: 'refused'; readonly socket: Socket; readonly attempt: LoginAttempt; readonly error: Error }
   | { readonly kind: 'closed' };
 
-/**
- * Up to this many clients beyond `maxClients` may still authenticate, because the proxy learns only during the login
- * whether the role may use a reserved connection.
- */
-const MAX_RESERVED_SLOTS = 10;
-
 const CLOSED: AcceptResult = { kind: 'closed' };
 
 export interface ClientAcceptorOptions {
@@ -73,12 +66,12 @@ export interface ClientAcceptorOptions {
   readonly verifiers: ScramVerifierStore;
   /** Returns the cluster's current access rules, or null if it has none. Throws if they are not known. */
   readonly accessRules: () => readonly AccessRule[] | null;
-  /** Current client counts, in total and by role. */
-  readonly clients: { readonly totalAcrossWorkers: number; countByRole(user: string): Promise<number> };
+  /** Current client counts by role. */
+  readonly clients: { countByRole(user: string): Promise<number> };
   readonly onRefusedLogin: (address: string, user: string) => void;
 }
 
-/** Turns accepted sockets into authenticated clients, within limits on message size and the number of clients. */
+/** Turns accepted sockets into authenticated clients, within limits on message size and the clients of a role. */
 export class ClientAcceptor {
   readonly #options: ProxyOptions;
   #tls: ClientTls | null;
@@ -177,18 +170,11 @@ export class ClientAcceptor {
         socket.write(backend.encodeNegotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
       const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
       if (user === '') throw missingUserError();
-      if (this.#clients.totalAcrossWorkers >= this.#options.maxClients + MAX_RESERVED_SLOTS)
-        throw tooManyClientsError();
       const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
       const request = { ...attempt, socket, isPhysicalReplication, hasMachineTls: this.#options.serverTls !== null };
       const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
       const { identity, login, unreadBytes, connectionLimit } = result;
-      if (
-        this.#clients.totalAcrossWorkers >=
-        this.#options.maxClients + Math.min(login.reservedSlots, MAX_RESERVED_SLOTS)
-      )
-        throw tooManyClientsError();
       if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
         throw roleConnectionLimitError(user);
       const requestedSettings = resolveLoginSettings(parameters, this.#options, login.routerSettings);

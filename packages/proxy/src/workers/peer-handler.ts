@@ -1,9 +1,11 @@
 // Handles the requests and notifications that a proxy worker receives from the other workers.
 
+import { performance } from 'node:perf_hooks';
 import type { SessionContext } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
+import type { ClientLimit } from '../client-limit.ts';
 import type { ClientRegistry } from '../client-registry.ts';
 import type { ProxyPeers } from '../peers/proxy-peers.ts';
 import type {
@@ -21,6 +23,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #acceptor: ClientAcceptor;
   readonly #peers: ProxyPeers;
   readonly #askClients: RouterSource['ask'];
+  readonly #limit: ClientLimit;
 
   constructor(
     clients: ClientRegistry,
@@ -29,6 +32,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     acceptor: ClientAcceptor,
     peers: ProxyPeers,
     askClients: RouterSource['ask'],
+    limit: ClientLimit,
   ) {
     this.#clients = clients;
     this.#context = context;
@@ -36,6 +40,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     this.#acceptor = acceptor;
     this.#peers = peers;
     this.#askClients = askClients;
+    this.#limit = limit;
   }
 
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
@@ -71,6 +76,9 @@ export class WorkerPeerHandler implements PeerMessageHandler {
       case 'close-idle':
         this.#context().pools.invalidateConnectionsTo(notification.database);
         this.#context().databases.closeCatalogConnection(notification.database);
+        return;
+      case 'full':
+        this.#limit.recordFull(performance.now());
         return;
       case 'login-failed':
         this.#acceptor.recordLoginFailureFromOtherWorker(notification.address, notification.user);

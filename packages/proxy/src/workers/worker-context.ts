@@ -31,6 +31,8 @@ export type WorkerPeerResponse =
 /** A one-way message from one worker to all others. */
 export type WorkerPeerNotification =
   | RouterPeerMessage
+  /** The router has reached `maxClients`. */
+  | { readonly kind: 'full' }
   | { readonly kind: 'login-failed'; readonly address: string; readonly user: string };
 
 /** Handles the messages that a worker receives from other workers. */

@@ -3,7 +3,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
-import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
+import { describeFullRouter, type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { Hono } from 'hono';
 import { addActivityRoutes } from './activity.ts';
 import { type ApiOptions, createApp, listGuardedReadPaths } from './create.ts';
@@ -45,6 +45,10 @@ function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalPro
   const code = 'connections-exhausted';
   for (const member of traffic?.exhaustedServers ?? [])
     cluster.alarms = [...cluster.alarms, { code, member, message: formatAlarm(code, { member }) }];
+  if (router.full) {
+    const message = formatAlarm('router-full', describeFullRouter(router.full));
+    cluster.alarms = [...cluster.alarms, { code: 'router-full', member: 'router', message }];
+  }
   const verdict =
     cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
   const listening = outages ? null : facade.address();

@@ -15,7 +15,7 @@ import type {
 import { type MajorUpgrade } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
-import type { CapacityLimit, ReadSummary, RouterTraffic } from '@understudy/core/routing';
+import type { CapacityLimit, FullRouter, ReadSummary, RouterTraffic } from '@understudy/core/routing';
 
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { PrimaryReadReason, RoutedStatement, StatementSample } from '@understudy/core/routing';
@@ -272,6 +272,8 @@ export interface RouterStatus {
   readonly outages?: readonly string[] | undefined;
   /** Names a router's certificate that expires soon. */
   readonly expiringCertificate?: string | undefined;
+  /** The cause of the alarm `router-full`. Absent in the sum over a cluster's proxies. */
+  readonly full?: FullRouter | undefined;
   /** The router's other statistics. Absent until the router has sent its first report. */
   readonly traffic?: RouterTraffic | undefined;
 }

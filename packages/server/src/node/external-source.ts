@@ -62,7 +62,7 @@ export async function openExternalSource(
         throw new Error(`The password file no longer has a password for ${next.router.user}.`);
       return toAccess(next, decisions);
     },
-    onEvent: ({ kind, message }) => (kind === 'router-warning' ? log.warn(message) : info(message)),
+    onEvent: ({ kind, message }) => (kind === 'router-warning' || kind === 'alarm' ? log.warn(message) : info(message)),
     async run(router, ended) {
       await Promise.all([logAlarmsAndReads(router.process, log, ended), followLimit(router, decisions, ended)]);
     },

@@ -4,6 +4,8 @@
 import type { RouterClient } from '@understudy/core/activity';
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
 import {
+  type ClientGroup,
+  type FullRouter,
   type Histogram,
   mapRouterCounters,
   type PoolUsage,
@@ -99,6 +101,10 @@ const statusSchema = objectOf<Omit<RouterStatus, 'pid'>>({
   ...countersShape,
   outages: z.array(text).optional(),
   expiringCertificate: text.optional(),
+  full: objectOf<FullRouter>({
+    maxClients: count,
+    largest: objectOf<ClientGroup>({ role: text, application: text.optional(), host: text.optional(), clients: count }),
+  }).optional(),
   traffic: trafficSchema.optional(),
 });
 

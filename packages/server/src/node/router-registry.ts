@@ -45,10 +45,10 @@ export const STATISTICS_BYTES_PER_SECOND = 1500;
 /** A change of the router's state is due at once. A change of its statistics waits until the budget allows it. */
 export function isReportDue(report: RouterReport, stored: RouterReport | null, storedAgoMs: number): boolean {
   if (stored === null) return true;
-  const toState = ({ status: { outages, expiringCertificate, traffic }, ...rest }: RouterReport) => [
+  const toState = ({ status: { outages, expiringCertificate, full, traffic }, ...rest }: RouterReport) => [
     [rest, outages, expiringCertificate, !traffic],
     // These raise alarms. The texts of their causes may change often, and are left out.
-    [traffic?.stallingReplicas, traffic?.exhaustedServers, !traffic?.unreadableCatalogs],
+    [traffic?.stallingReplicas, traffic?.exhaustedServers, !traffic?.unreadableCatalogs, !full],
     [traffic?.unreachableServers, traffic?.unusableReplicas].map(causes => Object.keys(causes ?? {})),
   ];
   if (!isDeepStrictEqual(toState(report), toState(stored))) return true;

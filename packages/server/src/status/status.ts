@@ -38,7 +38,7 @@ import {
   shouldBeSyncStandby,
   toMajorVersion,
 } from '@understudy/core/failover';
-import { findCapacityLimit, summarizeReads } from '@understudy/core/routing';
+import { describeFullRouter, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import type { EtcdProblem } from '../store/etcd/condition.ts';
 import { describeSilentPrimary } from './silent-primary.ts';
@@ -261,6 +261,9 @@ function partAlarms(inputs: StatusInputs, members: readonly MemberStatus[]): rea
     ...(lacksProxy ? [alarm('no-proxy', inputs.storeContact?.member ?? '')] : []),
     ...missingProxies.map(name => alarm('proxy-missing', name)),
     ...brokenLinks,
+    ...routers.flatMap(([name, { full }]) =>
+      full ? alarm('router-full', name || 'router', describeFullRouter(full, name)) : [],
+    ),
     ...failedEtcdNodes.map(([name, why]) => alarm('etcd-node-down', name, { why })),
   ];
 }

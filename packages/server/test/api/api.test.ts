@@ -26,6 +26,7 @@ const TRAFFIC: RouterTraffic = {
   sharedReads: 0,
   retries: { '25006': 4 },
   refusedLogins: 5,
+  refusedClients: 2,
   cancels: 6,
   sessions: { active: 1, idle: 1, inTransaction: 1, pinned: 1 },
   pools: [{ member: 'n2', role: 'replica', connections: 5, idle: 2, waiting: 7 }],

@@ -13,7 +13,7 @@ import type { RouterStatus } from '../../src/api/types.ts';
 import { STARTING_ROUTER_STATUS } from '../../src/node/processes/proxy-process.ts';
 import { RouterRegistry } from '../../src/node/router-registry.ts';
 import { buildStatusDocument } from '../../src/status/status.ts';
-import type { StoreContact } from '../../src/status/status-inputs.ts';
+import type { ClusterParts, StoreContact } from '../../src/status/status-inputs.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const RULE: QuorumRule = {
@@ -61,6 +61,7 @@ interface Scenario {
   /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
   readonly router?: RouterStatus;
+  readonly parts?: ClusterParts;
   readonly contact?: Partial<StoreContact>;
   readonly managedSinceMs?: number;
   readonly previousStartedAtMs?: number;
@@ -76,6 +77,7 @@ function statusOf({
   lag = new LagTracker(),
   silentMs = 0,
   contact = {},
+  parts,
   managedSinceMs = 0,
   previousStartedAtMs,
   router = { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
@@ -106,6 +108,7 @@ function statusOf({
     },
     agentPids: new Map([['n1', 77]]),
     router,
+    ...(parts && { parts }),
     endpoints: { router: 'postgres://x', http: 'http://y' },
     lagTracker: lag,
     nowMs: 10_000,
@@ -198,6 +201,21 @@ describe('a healthy cluster', () => {
     });
     report('b');
     expect(statusOf({ router: routers.status }).verdict).toBe('healthy');
+  });
+
+  test('names the one of several proxies that is full', () => {
+    const routers = new RouterRegistry();
+    const largest = { role: 'app', application: 'job', clients: 8 };
+    for (const [from, full] of Object.entries({ p1: undefined, p2: { maxClients: 9, largest } }))
+      routers.onTopicMessage({
+        topic: 'routers',
+        from,
+        content: { host: from, port: 1, status: { ...idleRouter, full } },
+      });
+    const parts = { routers: routers.statuses, lacksProxy: false, missingProxies: [], failedEtcdNodes: [] };
+    expect(statusOf({ parts }).alarms).toMatchObject([
+      { code: 'router-full', member: 'p2', message: expect.stringMatching(/^The proxy p2 .*--application job`/) },
+    ]);
   });
 
   test('names the router of the answering machine, which cannot be a lost one', () => {

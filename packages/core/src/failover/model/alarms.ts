@@ -46,6 +46,7 @@ export type AlarmCode =
   | 'standby-leader-missing'
   | 'data-unreadable'
   | 'router-cut-off'
+  | 'router-full'
   | 'no-proxy'
   | 'proxy-missing'
   | 'etcd-node-down'
@@ -92,6 +93,7 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   members: 'several servers',
   leader: 'one server',
   router: 'The router',
+  filter: '--idle-for 5m',
 };
 
 const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
@@ -496,6 +498,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       "Check the network and the firewall between the two, and the router's certificate and password. Until then, send clients to another proxy.",
     cleared: '{router} reaches {member} again.',
+  },
+  'router-full': {
+    problem: '{router} has reached proxy.maxClients, and refuses new clients.',
+    effect: 'Their logins fail with SQLSTATE 53300. Connected clients can still write and read.',
+    remedy:
+      '`understudy activity list --all` shows the clients. If the largest user has leaked its connections, end them with `understudy activity terminate {filter}`. Otherwise raise proxy.maxClients.',
+    cleared: '{router} accepts new clients again.',
   },
   'no-proxy': {
     problem: 'No proxy is running.',

@@ -16,6 +16,7 @@ export interface ExternalClusterStatus {
 
 export type ExternalAlarmCode =
   | 'connections-exhausted'
+  | 'router-full'
   | 'no-primary'
   | 'several-primaries'
   | 'address-unreachable'

@@ -39,6 +39,11 @@ export const ROUTER_COUNTERS = {
     metric: 'router_refused_logins_total',
     help: 'Logins that the router refused.',
   },
+  refusedClients: {
+    stat: 'refused_clients',
+    metric: 'router_refused_clients_total',
+    help: 'Valid logins that the router refused because it had reached proxy.maxClients.',
+  },
   cancels: { stat: 'cancels', metric: 'router_cancels_total', help: 'Cancel requests that matched a client.' },
   laneReads: {
     stat: 'reads.lanes',

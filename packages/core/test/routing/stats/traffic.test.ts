@@ -47,6 +47,7 @@ describe('the traffic of several routers', () => {
     sharedReads: 8,
     retries: { lost: 3 },
     refusedLogins: 4,
+    refusedClients: 2,
     cancels: 5,
     sessions: { active: 1, idle: 2, inTransaction: 3, pinned: 4, pinnedBy: { LISTEN: 4 } },
     pools: [{ member: 'n1', role: 'primary', connections: 3, idle: 1, waiting: 2 }],

@@ -6,8 +6,15 @@ import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import { type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
-import { formatAlarm } from '@understudy/core/failover';
-import type { Address, ExternalClusterStatus, StatementSample } from '@understudy/core/routing';
+import { formatAlarm, formatAlarmEnding } from '@understudy/core/failover';
+import {
+  type Address,
+  describeFullRouter,
+  type ExternalClusterStatus,
+  type FullRouter,
+  findLargestGroup,
+  type StatementSample,
+} from '@understudy/core/routing';
 import { describeExpiry } from '@understudy/postgres/client';
 import type { ProxyStats } from '@understudy/proxy';
 import type { ClientsRequest, ClientsResponse } from '@understudy/proxy/activity';
@@ -37,6 +44,8 @@ export const STARTING_ROUTER_STATUS: RouterStatus = {
 };
 
 export interface ProxyProcessOptions {
+  /** The name of a cluster's proxy. */
+  readonly name?: string;
   readonly proxy: ProxyOptions;
   readonly topology: (StoreTopologyConfig & { readonly store: Store }) | ServerDiscoveryConfig;
   /**
@@ -66,7 +75,8 @@ export class ProxyProcess {
   readonly listening: Promise<void>;
   #listeningResolvers: { resolve: () => void; reject: (error: Error) => void } | null = null;
   #controlChannel: IpcLink | null = null;
-  #stats: ProxyStats | null = null;
+  #stats: Omit<ProxyStats, 'full'> | null = null;
+  #full: FullRouter | undefined;
   #isListening = false;
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
@@ -127,6 +137,7 @@ export class ProxyProcess {
       writes,
       held,
       pid,
+      ...(this.#full && { full: this.#full }),
       traffic,
       ...outages,
       ...(this.#expiringCertificate !== null && { expiringCertificate: this.#expiringCertificate }),
@@ -255,6 +266,19 @@ export class ProxyProcess {
     );
   }
 
+  #onStats({ full, ...stats }: ProxyStats): void {
+    const [previous, largest] = [this.#full, full && findLargestGroup(full.groups)];
+    this.#stats = stats;
+    this.#full = full && largest && { maxClients: full.maxClients, largest };
+    if (!previous === !this.#full) return;
+    const code = 'router-full';
+    const details = describeFullRouter((this.#full ?? previous)!, this.#options.name);
+    const event = this.#full
+      ? createUnsavedEvent('alarm', null, formatAlarm(code, details))
+      : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(code, details, { kind: 'cleared' }));
+    this.#options.onEvent({ ...event, inputs: { code } });
+  }
+
   #onMessage(message: MessageFromProxy): void {
     const { onEvent, onDrained } = this.#options;
     switch (message.kind) {
@@ -269,7 +293,7 @@ export class ProxyProcess {
         this.#hasUnresponsiveWorker = message.hasUnresponsiveWorker;
         return;
       case 'stats':
-        this.#stats = message.stats;
+        this.#onStats(message.stats);
         return;
       case 'statements':
         notifyListeners(this.#statementListeners, watcher => watcher(message.sample));

@@ -27,8 +27,15 @@ export class WorkerStatsAggregator {
 
   /** The sum over all workers, or null until a worker has reported. */
   get total(): ProxyStats | null {
-    const [first, ...others] = [...this.#statsByWorker.values(), ...this.#exitedWorkerStats];
-    return first === undefined ? null : others.reduce(addStats, first);
+    const running = [...this.#statsByWorker.values()];
+    const [first, ...others] = [...running, ...this.#exitedWorkerStats];
+    if (first === undefined) return null;
+    // The groups of only some workers could name the wrong application as the largest.
+    const full = running.every(each => each.full) ? running[0]?.full : undefined;
+    return {
+      ...others.reduce(addStats, first),
+      full: full && { ...full, groups: running.flatMap(each => each.full!.groups) },
+    };
   }
 }
 
