@@ -156,8 +156,8 @@ export function poolQueueTimeoutError(
       ? `The ${limit.used} connections that ${setting} allows for this statement are in use.`
       : 'The server refuses further connections, or is slow to accept them.',
     limit && limit.pinned * 2 > limit.used
-      ? `Sessions are pinned to ${limit.pinned} of them. Use fewer such sessions, or raise ${setting}. SHOW understudy.clients lists them with their reasons.`
-      : `Shorten the transactions, or raise ${setting}. SHOW understudy.pools lists who holds the connections.`,
+      ? `Sessions are pinned to ${limit.pinned} of them. Use fewer such sessions, or raise ${setting}. "understudy activity list --pinned" lists them with their reasons.`
+      : `Shorten the transactions, or raise ${setting}. "understudy activity list" shows who holds the connections.`,
   );
 }
 /** The error is `FATAL` if the session has the state already. */
@@ -169,7 +169,7 @@ export const tooManyPinsError = (severity: 'ERROR' | 'FATAL', role: string): Rou
       message: `too many sessions keep a server connection for role "${role}" to get another`,
       detail:
         'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for clients that need no such state.',
-      hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. SHOW understudy.clients lists them with their reasons.',
+      hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. "understudy activity list --pinned" lists them with their reasons.',
     },
     'router',
   );

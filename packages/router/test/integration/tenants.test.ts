@@ -54,7 +54,7 @@ describe('the budget of a server', () => {
     const written = write(jobs);
     await untilWaiting(proxy, 1);
     expect(renderWaitingTenants(proxy.proxy.stats().tenants, 200)[0]).toBe(
-      'Waiting for a connection to n1: jobs in postgres (1). Holding the most: web in postgres (2).',
+      'Waiting for a connection to n1: jobs in postgres (1). Holding the most: web in postgres (2). `understudy activity list` shows those clients.',
     );
     await web[0]!.query('COMMIT');
     await written;

@@ -132,12 +132,12 @@ function findServerWarnings(usage: ServerStatistics): readonly (readonly [Resour
   if (usage.longestTransactionMs > THRESHOLDS.transactionMs)
     warnings.push([
       'long-transaction',
-      `A transaction has been open for ${Math.floor(usage.longestTransactionMs / 3_600_000)} h. Until it ends, VACUUM cannot remove old rows.`,
+      `A transaction has been open for ${Math.floor(usage.longestTransactionMs / 3_600_000)} h. Until it ends, VACUUM cannot remove old rows. \`understudy activity list\` shows its client, and \`understudy activity terminate ID\` ends it.`,
     ]);
   if (usage.longBlockedSessions > 0)
     warnings.push([
       'sessions-blocked',
-      `${usage.longBlockedSessions === 1 ? 'A session has' : `${usage.longBlockedSessions} sessions have`} waited for a lock for more than a minute. Held by: process ${usage.blockerPids.join(', ')}.`,
+      `${usage.longBlockedSessions === 1 ? 'A session has' : `${usage.longBlockedSessions} sessions have`} waited for a lock for more than a minute. Held by: process ${usage.blockerPids.join(', ')}. \`understudy activity list --blocking\` shows the clients, and \`understudy activity terminate ID\` ends one.`,
     ]);
   for (const { name, transactionIdAge } of usage.databases) {
     if (transactionIdAge > THRESHOLDS.transactionIdAge)

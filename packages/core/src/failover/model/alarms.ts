@@ -185,7 +185,7 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     problem: 'Something on {member} keeps VACUUM from removing dead rows.',
     effect: 'Writes and reads work, but tables and indexes bloat, and queries get slower.',
     remedy:
-      'End the session (pg_terminate_backend), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
+      'End the session (`understudy activity list`, then `understudy activity terminate ID`), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
     cleared: 'Nothing on {member} holds back VACUUM any more.',
   },
   'maintenance-failing': {
@@ -480,7 +480,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'Clients wait in vain for a connection from the router to {member}.',
     effect: 'Their reads and writes fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
     remedy:
-      "The clients' error names the limit, and `SHOW understudy.pools` lists who holds the connections. End long transactions and pinned sessions, or raise that limit.",
+      "`understudy activity list` shows the clients that hold the connections. End long transactions and pinned sessions with `understudy activity terminate ID`, or all of an application's with `--application NAME`. Or raise the limit that the clients' error names.",
     cleared: 'Clients get connections to {member} again.',
   },
   'catalog-unreadable': {

@@ -18,7 +18,8 @@ export function renderWaitingTenants(tenants: readonly TenantUsage[], columns: n
         .slice(0, MAX_TENANTS_SHOWN)
         .map(each => withoutControls(`${each.user} in ${each.database} (${each[count]})`))
         .join(', ');
-    const holders = list('busy') && ` Holding the most: ${list('busy')}.`;
+    const holders =
+      list('busy') && ` Holding the most: ${list('busy')}. \`understudy activity list\` shows those clients.`;
     return [...wrapText(`Waiting for a connection to ${member}: ${list('waiting')}.${holders}`, columns), ''];
   });
 }
@@ -29,6 +30,6 @@ export function renderPins(sessions: RouterTraffic['sessions'] | undefined, colu
   const reasons = Object.entries(sessions.pinnedBy)
     .sort(([, a], [, b]) => b - a)
     .map(([reason, count]) => `${reason} (${count})`);
-  const text = `Pinned to a connection to the primary: ${pluralize(sessions.pinned, 'client')}, by ${reasons.join(', ')}.`;
+  const text = `Pinned to a connection to the primary: ${pluralize(sessions.pinned, 'client')}, by ${reasons.join(', ')}. \`understudy activity list --pinned\` shows them.`;
   return [...wrapText(text, columns), ''];
 }
