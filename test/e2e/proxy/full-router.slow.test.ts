@@ -32,6 +32,11 @@ test('an administrator gets in although an application has leaked as a superuser
   await admin.end();
 });
 
+test("logs includes the router's log", async () => {
+  await whenPrinted(/^router \| .*login failed.*53300/m, 'logs');
+  await whenPrinted(/^\{"router":"router","message":".*53300/, 'logs', 'router', '--json');
+});
+
 test('G14: a full router is an alarm that names the largest user, and ends with the leak', async () => {
   const { verdict, alarms } = await cluster.waitForStatus(
     'the counts of both workers',

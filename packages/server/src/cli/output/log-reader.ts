@@ -1,4 +1,4 @@
-// Follows a log file that its agent rotates by copying it to `.1` and truncating it.
+// Follows a log file that is rotated to `.1`, by renaming it or by copying and truncating it.
 
 import { buffer } from 'node:stream/consumers';
 import { nullIfMissing } from '@understudy/os';

@@ -45,14 +45,14 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     define(
       program,
       'logs',
-      'Show the logs of the PostgreSQL servers on this machine.',
+      'Show the logs of the PostgreSQL servers and the router on this machine.',
       () => import('../commands/logs.ts'),
     )
-      .argument('[member]', 'only this member')
+      .argument('[member]', 'only this member, or `router`')
       .option('-f, --follow', 'keep showing new lines until Ctrl-C')
       .option(
         '-n, --lines <count>',
-        'how many of the newest lines of each member to show first',
+        'how many of the newest lines of each log to show first',
         integerParser(0, 1_000_000),
         50,
       ),
