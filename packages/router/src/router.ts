@@ -105,6 +105,7 @@ export class Router {
     const positions = new PositionTracker(options, topologySource.current(), worker.sharedProbes);
     const freshness = new FreshnessTracker(options, positions, new SharedCommitCounter(worker.commitCounterMemory));
     topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
+    topologySource.onMemberRemoved?.(member => stats.readRoutes.forgetMember(member));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
       onEvent({ kind: 'interrupted', term, counts }),
     );

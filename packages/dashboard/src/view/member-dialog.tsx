@@ -60,7 +60,7 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
       'Synchronous standby',
       member.id === status.primary ? null : member.inCohort && status.durability.acks > 0 ? 'yes' : 'no',
     ],
-    ['Reads answered', formatCount(status.router.reads[member.id] ?? 0)],
+    ['Reads, last minute', formatCount(status.reads?.byMember?.[member.id] ?? 0)],
     ['Postmaster', member.postmasterPid],
     ['Agent', member.agentPid],
   ];

@@ -43,7 +43,7 @@ export class RouterCounters {
   }
 
   countRead(member: string, reason: RouteReasonCode): void {
-    this.readRoutes.count(reason);
+    this.readRoutes.count(reason, member);
     this.reads.set(member, (this.reads.get(member) ?? 0) + 1);
   }
 

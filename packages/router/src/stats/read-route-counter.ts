@@ -27,6 +27,7 @@ type Statements = Record<'primary' | 'replica', number>;
 
 export class ReadRouteCounter {
   readonly #total = new Map<RouteReasonCode, number>();
+  readonly #byMember = new Map<string, number>();
   readonly #examples = new Map<
     RouteReasonCode,
     { readonly read: ExampleCandidate; votes: number; formatted?: ReadExample }
@@ -35,13 +36,21 @@ export class ReadRouteCounter {
   readonly #snapshots: {
     readonly atMs: number;
     readonly total: ReadCountsByReason;
+    readonly byMember: Map<string, number>;
     readonly statements: Statements;
-  }[] = [{ atMs: Number.NEGATIVE_INFINITY, total: {}, statements: { primary: 0, replica: 0 } }];
+  }[] = [{ atMs: Number.NEGATIVE_INFINITY, total: {}, byMember: new Map(), statements: { primary: 0, replica: 0 } }];
   /** The statements of all kinds that servers have run for clients. */
   readonly statements: Statements = { primary: 0, replica: 0 };
 
-  count(code: RouteReasonCode): void {
+  count(code: RouteReasonCode, member: string): void {
     this.#total.set(code, (this.#total.get(code) ?? 0) + 1);
+    if (code !== 'write-transaction') this.#byMember.set(member, (this.#byMember.get(member) ?? 0) + 1);
+  }
+
+  /** Drops the recent reads of a removed member, because a new member may get its name. */
+  forgetMember(member: string): void {
+    this.#byMember.delete(member);
+    for (const { byMember } of this.#snapshots) byMember.delete(member);
   }
 
   /** Keeps a frequent statement as the reason's example, by the Boyer–Moore majority vote. */
@@ -56,7 +65,7 @@ export class ReadRouteCounter {
     const total: ReadCountsByReason = Object.fromEntries(this.#total);
     const snapshots = this.#snapshots;
     if (nowMs - snapshots.at(-1)!.atMs >= SNAPSHOT_INTERVAL_MS)
-      snapshots.push({ atMs: nowMs, total, statements: { ...this.statements } });
+      snapshots.push({ atMs: nowMs, total, byMember: new Map(this.#byMember), statements: { ...this.statements } });
     while (snapshots.length > 1 && nowMs - snapshots[1]!.atMs >= RECENT_READS_MS) snapshots.shift();
     const recent: Partial<Record<RouteReasonCode, number>> = {};
     const examples: Partial<Record<RouteReasonCode, ReadExample>> = {};
@@ -69,7 +78,10 @@ export class ReadRouteCounter {
     }
     const { primary, replica } = snapshots[0]!.statements;
     const recentStatements = { primary: this.statements.primary - primary, replica: this.statements.replica - replica };
-    return { total, recent, recentStatements, examples };
+    const recentByMember = Object.fromEntries(
+      [...this.#byMember].map(([member, count]) => [member, count - (snapshots[0]!.byMember.get(member) ?? 0)]),
+    );
+    return { total, recent, recentByMember, recentStatements, examples };
   }
 }
 

@@ -17,6 +17,8 @@ export interface TopologySource {
    * process's clock).
    */
   onUpstreamPosition?(listener: (lsn: bigint, atMs: number) => void): void;
+  /** Sets the listener for members that leave the cluster for good. A topology also omits those that are only down. */
+  onMemberRemoved?(listener: (member: string) => void): void;
   /** Only a cluster that Understudy manages has access rules. */
   accessRules?(): readonly AccessRule[] | null;
 }

@@ -81,6 +81,7 @@ const trafficSchema = objectOf<RouterTraffic>({
   readRoutes: objectOf<ReadRouteStats>({
     total: counts,
     recent: counts,
+    recentByMember: counts.optional(),
     recentStatements: counts.optional(),
     examples: z
       .record(text, objectOf<ReadExample>({ statement: text, detail: text, database: text, user: text }))

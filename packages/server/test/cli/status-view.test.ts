@@ -1,4 +1,5 @@
 import { stripVTControlCharacters } from 'node:util';
+import { summarizeReads } from '@understudy/core/routing';
 import pc from 'picocolors';
 import { describe, expect, it } from 'vitest';
 import { exitCodeForHealth, renderStatus } from '../../src/cli/output/status-view.ts';
@@ -82,6 +83,16 @@ describe('renderStatus', () => {
       });
     }
   }
+
+  it('shows the same reads in the column as in the sentence below it', () => {
+    const reads = summarizeReads({
+      recent: { 'fresh-replica': 3, 'in-transaction': 1 },
+      recentByMember: { n1: 1, n2: 3 },
+    });
+    expect(renderStatus(status({ reads }), { columns: 140, colors: plain })).toMatch(
+      /n1 .* 25 %\n.*n2 .* 75 %\n.*n3 .* 0 %\n\nReplicas answered 75 %/,
+    );
+  });
 
   it('has no escape codes without colours, and the same text with them', () => {
     const painted = renderStatus(troubled, { columns: 140, colors: pc.createColors(true) });

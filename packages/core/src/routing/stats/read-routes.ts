@@ -29,6 +29,8 @@ export interface ReadRouteStats {
   readonly total: ReadCountsByReason;
   /** In the last {@link RECENT_READS_MS}. */
   readonly recent: ReadCountsByReason;
+  /** The same reads by member, without those in write transactions and those of removed members. */
+  readonly recentByMember?: Readonly<Record<string, number>> | undefined;
   /** The statements of all kinds in the same period, by the role of the server that ran them for a client. */
   readonly recentStatements?: StatementCounts | undefined;
   /**
@@ -76,6 +78,8 @@ export interface ReadSummary {
   readonly onReplicas: number;
   /** Reads on the primary outside write transactions. */
   readonly onPrimary: number;
+  /** Each member's part of `onReplicas + onPrimary`. Absent if a router does not report it. */
+  readonly byMember?: Readonly<Record<string, number>> | undefined;
   /** Reads that write or lock rows, or that follow a write in their transaction. Only the primary can run them. */
   readonly inWriteTransactions: number;
   /** `onReplicas` as a fraction of `onReplicas + onPrimary`. Null if both are 0. */
@@ -98,6 +102,7 @@ export function sortReadCounts(counts: ReadCountsByReason): readonly (readonly [
 
 export function summarizeReads({
   recent,
+  recentByMember,
   recentStatements,
   examples = {},
 }: Omit<ReadRouteStats, 'total'>): ReadSummary {
@@ -109,6 +114,7 @@ export function summarizeReads({
     periodMs: RECENT_READS_MS,
     onReplicas,
     onPrimary,
+    ...(recentByMember && { byMember: recentByMember }),
     inWriteTransactions,
     replicaShare: onReplicas + onPrimary === 0 ? null : onReplicas / (onReplicas + onPrimary),
     ...(primary + replica > 0 && { statementShare: replica / (primary + replica) }),

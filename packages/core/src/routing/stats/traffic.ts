@@ -183,6 +183,7 @@ export function sumReadRoutes(a: ReadRouteStats, b: ReadRouteStats): ReadRouteSt
   return {
     total: sumCountsByName(a.total, b.total),
     recent: sumCountsByName(a.recent, b.recent),
+    recentByMember: a.recentByMember && b.recentByMember && sumCountsByName(a.recentByMember, b.recentByMember),
     recentStatements: sumCountsByName(a.recentStatements ?? {}, b.recentStatements ?? {}),
     examples: { ...b.examples, ...a.examples },
   };
@@ -243,7 +244,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
     exhaustedServers: undefined,
     unreachableServers: undefined,
     load: undefined,
-    readRoutes: readRoutes && { total: readRoutes.total, recent: {} },
+    readRoutes: readRoutes && { total: readRoutes.total, recent: {}, recentByMember: {} },
     lanes: 0,
     pools: [],
     tenants: [],

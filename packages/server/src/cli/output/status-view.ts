@@ -199,9 +199,10 @@ function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatu
 }
 
 function memberColumns(status: StatusDocument, colors: Colors): readonly TableColumn<TreeRow>[] {
-  const totalReads = Object.values(status.router.reads).reduce((sum, count) => sum + count, 0);
+  const { byMember, onReplicas = 0, onPrimary = 0 } = status.reads ?? {};
+  const totalReads = onReplicas + onPrimary;
   const readShare = (id: string): string =>
-    totalReads === 0 ? '-' : `${Math.round(((status.router.reads[id] ?? 0) / totalReads) * 100)} %`;
+    !byMember || totalReads === 0 ? '-' : `${Math.round(((byMember[id] ?? 0) / totalReads) * 100)} %`;
   const column = (
     title: string,
     align: 'left' | 'right',

@@ -81,6 +81,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   #topology: Topology = INITIAL_TOPOLOGY;
   #withoutSockets: Topology | null = null;
   #access: { readonly text: string; readonly rules: readonly AccessRule[] } | null = null;
+  #onMemberRemoved: (member: MemberId) => void = () => undefined;
   #onSourceClusterPosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
   constructor(
@@ -98,6 +99,8 @@ export class StoreTopologySource implements ProxyTopologySource {
       : null;
     this.#unwatch = store.watch({
       onState: versioned => {
+        for (const id of Object.keys(this.#versionedState?.state.members ?? {}))
+          if (!Object.hasOwn(versioned.state.members, id)) this.#onMemberRemoved(id);
         this.#versionedState = versioned;
         this.#updateDrain();
         this.#update();
@@ -135,6 +138,10 @@ export class StoreTopologySource implements ProxyTopologySource {
   subscribe(listener: (topology: Topology) => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
+  }
+
+  onMemberRemoved(listener: (member: MemberId) => void): void {
+    this.#onMemberRemoved = listener;
   }
 
   onUpstreamPosition(listener: (lsn: bigint, atMs: number) => void): void {
