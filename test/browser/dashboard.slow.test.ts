@@ -57,6 +57,21 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     await page.close();
   });
 
+  it('fills the cards of the charts on a laptop', async () => {
+    const { page } = await dashboard.open({ width: 1366, scheme: 'light' });
+    await page.locator('.supplies dt').first().waitFor();
+    await screenshot(page, 'charts');
+    for (const name of ['Replication lag', 'Reads and writes']) {
+      const card = page.getByRole('region', { name });
+      const measureGap = async (): Promise<number> => {
+        const [outer, inner] = await Promise.all([card.boundingBox(), card.locator('canvas').last().boundingBox()]);
+        return Math.abs(outer!.y + outer!.height - inner!.y - inner!.height);
+      };
+      await expect.poll(measureGap, { timeout: 10_000 }).toBeLessThan(20);
+    }
+    await page.close();
+  });
+
   it('works by keyboard: a switchover is previewed, cancelled with Escape, and confirmed with Enter', async () => {
     const { page } = await dashboard.open();
     const before = primaryOf(await dashboard.whenSettled());

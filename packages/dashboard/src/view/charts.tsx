@@ -7,10 +7,8 @@ import { type ChartSample, toChartColumns } from '../model/samples.ts';
 import { chartSamples, clusterStatus } from '../state/store.ts';
 import { type ChartSeries, LineChart } from './line-chart.tsx';
 
-/**
- * Chart heights in CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold.
- */
-const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
+/** In CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
+const MIN_HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 
 /** Number of distinct member colours. The colours repeat if there are more members. */
 const MEMBER_COLOR_COUNT = 8;
@@ -45,7 +43,7 @@ export function LagChart(): JSX.Element {
     [chartSamples.value, names.join(), unit],
   );
   return (
-    <section class="panel" aria-labelledby="lag-title">
+    <section class="panel charts" aria-labelledby="lag-title">
       <header class="panel-head">
         <h2 id="lag-title">Replication lag</h2>
         <UnitSwitch unit={unit} onChange={setUnit} />
@@ -57,7 +55,7 @@ export function LagChart(): JSX.Element {
         minAxisRange={minAxisRange}
         format={format}
         usesBinaryTicks={unit === 'bytes'}
-        height={HEIGHTS.lag}
+        minHeight={MIN_HEIGHTS.lag}
       />
     </section>
   );
@@ -113,7 +111,7 @@ export function TrafficChart(): JSX.Element {
     [chartSamples.value],
   );
   return (
-    <section class="panel" aria-labelledby="traffic-title">
+    <section class="panel charts" aria-labelledby="traffic-title">
       <header class="panel-head">
         <h2 id="traffic-title">Reads and writes</h2>
       </header>
@@ -123,7 +121,7 @@ export function TrafficChart(): JSX.Element {
         columns={reads}
         minAxisRange={10}
         format={formatRate}
-        height={HEIGHTS.reads}
+        minHeight={MIN_HEIGHTS.reads}
       />
       <LineChart
         title="Writes"
@@ -131,7 +129,7 @@ export function TrafficChart(): JSX.Element {
         columns={writes}
         minAxisRange={10}
         format={formatRate}
-        height={HEIGHTS.writes}
+        minHeight={MIN_HEIGHTS.writes}
       />
     </section>
   );

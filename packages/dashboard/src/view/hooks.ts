@@ -21,18 +21,23 @@ export function useColorScheme(): 'dark' | 'light' {
 }
 
 /**
- * Returns a ref to attach to an element, and that element's current width in CSS pixels. The width is 0 until the first
- * layout.
+ * Returns a ref to attach to an element, and that element's current width and height in CSS pixels. Both are 0 until
+ * the first layout.
  */
-export function useElementWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
+export function useElementSize<T extends HTMLElement>(): readonly [RefObject<T | null>, number, number] {
   const element = useRef<T>(null);
   const [width, setWidth] = useState(0);
+  const [height, setHeight] = useState(0);
   useLayoutEffect(() => {
     const observed = element.current!;
-    setWidth(observed.clientWidth);
-    const observer = new ResizeObserver(() => setWidth(observed.clientWidth));
+    const measure = (): void => {
+      setWidth(observed.clientWidth);
+      setHeight(observed.clientHeight);
+    };
+    measure();
+    const observer = new ResizeObserver(measure);
     observer.observe(observed);
     return () => observer.disconnect();
   }, []);
-  return [element, width];
+  return [element, width, height];
 }

@@ -6,7 +6,7 @@ import UPlot from 'uplot';
 import 'uplot/dist/uPlot.min.css';
 import { formatTimeOfDay } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
-import { useColorScheme, useElementWidth } from './hooks.ts';
+import { useColorScheme, useElementSize } from './hooks.ts';
 
 /**
  * One series of a chart. `color` is the name of a CSS custom property, so that the light and dark schemes can use
@@ -30,8 +30,8 @@ interface LineChartProps {
   readonly format: (value: number) => string;
   /** Spaces the y axis ticks by a power of two, so that byte sizes are round numbers in kB and MB. */
   readonly usesBinaryTicks?: boolean;
-  /** The chart's height in CSS pixels, including the time axis. */
-  readonly height: number;
+  /** In CSS pixels, including the time axis. The chart grows to fill its panel. */
+  readonly minHeight: number;
 }
 
 const TIME_TICK_STEPS_SECONDS: readonly number[] = [60, 120, 300];
@@ -39,8 +39,8 @@ const BINARY_TICK_STEPS: readonly number[] = Array.from({ length: 45 }, (_, i) =
 
 /** Plots the last five minutes, with the newest values on the right. */
 export function LineChart(props: LineChartProps): JSX.Element {
-  const { title, lines, columns, format, height } = props;
-  const [element, width] = useElementWidth<HTMLDivElement>();
+  const { title, lines, columns, format, minHeight } = props;
+  const [element, width, height] = useElementSize<HTMLDivElement>();
   const chart = useRef<UPlot | null>(null);
   const [hoveredIndex, setHoveredIndex] = useState<number | null>(null);
   const scheme = useColorScheme();
@@ -48,14 +48,14 @@ export function LineChart(props: LineChartProps): JSX.Element {
   useEffect(() => {
     if (width === 0) return undefined;
     const instance = new UPlot(
-      buildPlotOptions(props, width, element.current!, setHoveredIndex),
+      buildPlotOptions(props, { width, height }, element.current!, setHoveredIndex),
       columns as UPlot.AlignedData,
       element.current!,
     );
     chart.current = instance;
     return () => instance.destroy();
   }, [configKey, width > 0]);
-  useEffect(() => chart.current?.setSize({ width, height }), [width]);
+  useEffect(() => chart.current?.setSize({ width, height }), [width, height]);
   useEffect(() => chart.current?.setData(columns as UPlot.AlignedData), [columns]);
   const lastIndex = (columns[0]?.length ?? 0) - 1;
   const shownIndex = hoveredIndex !== null && hoveredIndex <= lastIndex ? hoveredIndex : lastIndex;
@@ -75,7 +75,7 @@ export function LineChart(props: LineChartProps): JSX.Element {
       <div
         ref={element}
         class="plot"
-        style={{ height: `${height}px` }}
+        style={{ minHeight: `${minHeight}px` }}
         role="img"
         aria-label={`${title}: ${summary}`}
       />
@@ -85,7 +85,7 @@ export function LineChart(props: LineChartProps): JSX.Element {
 
 function buildPlotOptions(
   props: LineChartProps,
-  width: number,
+  size: { readonly width: number; readonly height: number },
   element: HTMLElement,
   onHover: (index: number | null) => void,
 ): UPlot.Options {
@@ -98,8 +98,7 @@ function buildPlotOptions(
     font: '11px system-ui, sans-serif',
   };
   return {
-    width,
-    height: props.height,
+    ...size,
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 7 } },
     scales: {
@@ -124,7 +123,7 @@ function buildPlotOptions(
         ...axis,
         size: 62,
         // A low chart needs closer ticks, or its axis would show only 0.
-        space: Math.min(34, props.height / 6),
+        space: plot => Math.min(34, plot.height / 6),
         ...(props.usesBinaryTicks ? { incrs: [...BINARY_TICK_STEPS] } : {}),
         values: (_, ticks) => ticks.map(props.format),
       },

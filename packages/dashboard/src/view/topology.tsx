@@ -14,7 +14,7 @@ import {
   type DiagramLayout,
 } from '../model/topology.ts';
 import { clusterStatus, connectionState, elections, latestChartSample } from '../state/store.ts';
-import { useElementWidth } from './hooks.ts';
+import { useElementSize } from './hooks.ts';
 import { MemberCard } from './member-card.tsx';
 import { positionStyle } from './position.ts';
 import { RouterCard } from './router-card.tsx';
@@ -37,7 +37,7 @@ const DEFAULT_MEMBER_COUNT = 3;
 
 /** Draws the router above the members. Members are sorted by name, so they keep their positions when roles change. */
 export function TopologyPanel(): JSX.Element {
-  const [element, width] = useElementWidth<HTMLDivElement>();
+  const [element, width] = useElementSize<HTMLDivElement>();
   const cluster = clusterStatus.value;
   const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
   const layout = computeDiagramLayout(width, members.length || DEFAULT_MEMBER_COUNT);
