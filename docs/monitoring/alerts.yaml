@@ -129,7 +129,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} clients have been waiting for a connection to {{ $labels.member }}."
-          description: All connections are busy. Shorter transactions, a larger `proxy.poolSize`, or more replicas for reads.
+          description: All connections are busy, and `understudy activity list` shows the clients that hold them. Shorter transactions, a larger `proxy.poolSize`, or more replicas for reads.
           runbook: docs/runbook.md#understudypoolshort
       - alert: UnderstudyReplicasUnused
         expr: understudy_router_replicas_unused == 1
@@ -198,7 +198,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A transaction on {{ $labels.member }} has been open for {{ $value | humanizeDuration }}."
-          description: "Vacuum cannot remove rows that it may still see. `pg_stat_activity` names it."
+          description: "Vacuum cannot remove rows that it may still see. `understudy activity list --in-transaction` names its client, and `understudy activity terminate ID` ends it."
           runbook: docs/runbook.md#understudylongtransaction
       - alert: UnderstudyBlockedSessions
         expr: understudy_sessions_blocked > 0

@@ -45,9 +45,9 @@ export class ClientLimit {
 
   /** Records this worker's largest groups of clients, because some worker has found the router full. */
   recordFull(nowMs: number): void {
-    const origins = Array.from(this.#clients.all(), ({ user, applicationName, clientAddress }) => ({
+    const origins = Array.from(this.#clients.all(), ({ user, applicationName, clientAddress, session }) => ({
       role: user,
-      application: applicationName,
+      application: session?.applicationName ?? applicationName,
       host: clientAddress.slice(0, clientAddress.lastIndexOf(':')),
     }));
     this.#full = { maxClients: this.#options.maxClients, groups: groupClients(origins) };

@@ -172,7 +172,15 @@ export class ProxyServer {
     );
     this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(
-      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers, this.askClients, this.#limit),
+      new WorkerPeerHandler(
+        this.#clients,
+        () => router.context,
+        adminConsole,
+        acceptor,
+        this.#peers,
+        this.askClients,
+        this.#limit,
+      ),
     );
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };

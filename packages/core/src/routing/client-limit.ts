@@ -121,6 +121,6 @@ export function describeFullRouter(
     router: proxy && `The proxy ${proxy}`,
     why: `the limit is ${maxClients} clients, and its largest user has ${clients}: ${user.filter(Boolean).join(' ')}`,
     // Without the application's name, the filter would also match the role's healthy clients.
-    filter: [...flags, ...(isExact(application) ? [] : ['--idle-for 5m'])].join(' '),
+    filter: [...flags, ...(isExact(application) ? [] : ['--idle-for 5min'])].join(' '),
   };
 }

@@ -37,8 +37,8 @@ test('the largest user is that of all workers together', () => {
 
 test.each([
   ['on many hosts', clients(40, 'job', '10.0.0.%'), '--role app --application job'],
-  ['with many names', clients(40, 'job %'), '--role app --address ::1 --idle-for 5m'],
-  ['without a name', clients(40, ''), '--role app --address ::1 --idle-for 5m'],
+  ['with many names', clients(40, 'job %'), '--role app --address ::1 --idle-for 5min'],
+  ['without a name', clients(40, ''), '--role app --address ::1 --idle-for 5min'],
 ])('the filter for a leak %s spares a healthy application', (_, leak, filter) => {
   expect(describeWorkers([...clients(10, 'web'), ...leak]).filter).toBe(filter);
 });

@@ -3,7 +3,12 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
-import { describeFullRouter, type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
+import {
+  describeFullRouter,
+  type ExternalClusterStatus,
+  findCapacityLimit,
+  summarizeReads,
+} from '@understudy/core/routing';
 import type { Hono } from 'hono';
 import { addActivityRoutes } from './activity.ts';
 import { type ApiOptions, createApp, listGuardedReadPaths } from './create.ts';

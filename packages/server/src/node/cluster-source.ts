@@ -109,7 +109,6 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     serverHosts: [...Object.values(store.current.state.members), ...etcd.endpoints.map(url => parseAddress(url))].map(
       ({ host }) => host,
     ),
-    name,
     logDirectory: clusterPaths(settings.data).log,
     readAccess: async () =>
       buildClusterAccess(

@@ -28,8 +28,7 @@ import { describeSurplusWorkers, withWorkerCount } from './worker-count.ts';
 const POLL_INTERVAL_MS = 3000;
 
 /** Says where a router finds its servers and how it logs in to them. */
-export interface RouterSource
-  extends Pick<ProxyProcessOptions, 'name' | 'topology' | 'logDirectory' | 'onEvent' | 'onDrained'> {
+export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'logDirectory' | 'onEvent' | 'onDrained'> {
   /**
    * The hosts of the servers and of etcd, which may share this machine's cores. With null, one worker is the default.
    */

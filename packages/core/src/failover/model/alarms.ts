@@ -93,7 +93,7 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   members: 'several servers',
   leader: 'one server',
   router: 'The router',
-  filter: '--idle-for 5m',
+  filter: '--idle-for 5min',
 };
 
 const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
@@ -503,7 +503,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: '{router} has reached proxy.maxClients, and refuses new clients.',
     effect: 'Their logins fail with SQLSTATE 53300. Connected clients can still write and read.',
     remedy:
-      '`understudy activity list --all` shows the clients. If the largest user has leaked its connections, end them with `understudy activity terminate {filter}`. Otherwise raise proxy.maxClients.',
+      '`understudy activity list` shows the clients. If the largest user has leaked its connections, end them with `understudy activity terminate {filter}`. Otherwise raise proxy.maxClients.',
     cleared: '{router} accepts new clients again.',
   },
   'no-proxy': {

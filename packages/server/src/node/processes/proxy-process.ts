@@ -44,8 +44,6 @@ export const STARTING_ROUTER_STATUS: RouterStatus = {
 };
 
 export interface ProxyProcessOptions {
-  /** The name of a cluster's proxy. */
-  readonly name?: string;
   readonly proxy: ProxyOptions;
   readonly topology: (StoreTopologyConfig & { readonly store: Store }) | ServerDiscoveryConfig;
   /**
@@ -272,7 +270,7 @@ export class ProxyProcess {
     this.#full = full && largest && { maxClients: full.maxClients, largest };
     if (!previous === !this.#full) return;
     const code = 'router-full';
-    const details = describeFullRouter((this.#full ?? previous)!, this.#options.name);
+    const details = describeFullRouter((this.#full ?? previous)!, this.#proxyOptions.name ?? '');
     const event = this.#full
       ? createUnsavedEvent('alarm', null, formatAlarm(code, details))
       : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(code, details, { kind: 'cleared' }));
