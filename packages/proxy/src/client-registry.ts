@@ -18,7 +18,7 @@ import { PAGE_SIZE } from './activity/collect.ts';
 import type { ClientsRequest, ClientsResponse } from './activity/sources.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
 
-/** A client can make its names thousands of bytes long. */
+/** Until a server has shortened it, an application's name can have thousands of bytes. */
 const MAX_SHOWN_NAME_LENGTH = 63;
 
 export type NamedBackend = Pick<BackendConnection, 'member' | 'cancelKey'>;
@@ -212,8 +212,8 @@ function describeClient(client: ConnectedClient, nowMs: number): RouterClient {
     id: String(client.cancelKey.processId),
     clientAddress: client.clientAddress,
     application: (session?.applicationName ?? client.applicationName).slice(0, MAX_SHOWN_NAME_LENGTH),
-    role: client.user.slice(0, MAX_SHOWN_NAME_LENGTH),
-    database: client.database.slice(0, MAX_SHOWN_NAME_LENGTH),
+    role: client.user,
+    database: client.database,
     tls: client.socket instanceof TLSSocket,
     connectedMs,
     state: described?.state ?? 'replication',

@@ -53,7 +53,7 @@ describe.runIf(has('etcd'))('from the output of status, an operator ends', { tim
 
   /** Runs the first command of this kind that `status` gives after it has described the symptom. */
   async function followStatus(symptom: string, command: string): Promise<string> {
-    const pattern = new RegExp(`${symptom}.*?\`understudy (activity ${command}[^\`]*)\``);
+    const pattern = new RegExp(`${symptom}.*?understudy (activity ${command}[^\`]*)\``);
     let text = '';
     const read = async (): Promise<string | null> => {
       text = (await member.operate('status')).stdout.replaceAll(/\s+/g, ' ');

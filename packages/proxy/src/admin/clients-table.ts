@@ -48,7 +48,7 @@ function formatGroup({ application, address, clients, ...counts }: ClientGroup):
 
 /** Has only the sessions whose role `maySee` accepts. The rows are encoded in steps, between which others are served. */
 export async function formatClientsTable(
-  snapshot: ActivitySnapshot,
+  snapshot: Pick<ActivitySnapshot, 'sessions' | 'gaps'>,
   maySee: (role: string) => boolean,
 ): Promise<LocalStatementResult> {
   await nextTurn();

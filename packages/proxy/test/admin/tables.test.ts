@@ -1,27 +1,11 @@
+import { joinActivity, type RouterClient } from '@understudy/core/activity';
 import { describe, expect, it } from 'vitest';
-import { type ClientTableRow, formatAdminTable } from '../../src/admin/tables.ts';
+import { formatClientsTable } from '../../src/admin/clients-table.ts';
+import { formatAdminTable } from '../../src/admin/tables.ts';
 
-const ALL = new Set(['pg_read_all_stats']);
+const ALL = (): boolean => true;
 
 describe('the tables of several workers', () => {
-  it('lists the clients of all workers, each with its worker number', () => {
-    const client = (worker: number): ClientTableRow => ({
-      user: 'u',
-      database: 'd',
-      applicationName: 'a',
-      clientAddress: '10.0.0.1:5',
-      tls: true,
-      connectedMs: 1_500,
-      state: 'idle',
-      lastRoute: 'n2: fresh',
-      worker,
-      pins: worker === 1 ? ['LISTEN', 'advisory locks'] : [],
-    });
-    const { rows } = formatAdminTable('clients', [[client(1)], [client(2), client(2)]], ALL);
-    expect(rows.map(row => row.slice(-2).join())).toEqual(['1,LISTEN, advisory locks', '2,', '2,']);
-    expect(rows[0]!.slice(0, -1)).toEqual(['u', 'd', 'a', '10.0.0.1:5', 'on', '1.5', 'idle', 'n2: fresh', '1']);
-  });
-
   it('sums the counters', () => {
     const server = (member: string, reads: number) => ({
       member,
@@ -66,4 +50,31 @@ describe('the tables of several workers', () => {
       ['reads.n2', '5'],
     ]);
   });
+});
+
+it.each([
+  [1000, []],
+  [1001, [['web', '10.0.0.1', '1001 clients: 0 active, 0 idle in transaction, 0 pinned']]],
+])('a table of %i clients begins with the counts %j', async (length, counts) => {
+  const client: Omit<RouterClient, 'id'> = {
+    clientAddress: '10.0.0.1:5',
+    application: 'web',
+    role: 'app',
+    database: 'shop',
+    tls: false,
+    connectedMs: 0,
+    state: 'idle',
+    stateAgeMs: 0,
+    stateTag: '',
+    transactionAgeMs: null,
+    waitEvent: null,
+    pins: [],
+    lastRoute: '',
+    statement: '',
+  };
+  const clients = Array.from({ length }, (_, i) => ({ ...client, id: String(i) }));
+  const workers = [{ proxy: 'p1', worker: 1, clients, holdersBefore: [], holdersAfter: [] }];
+  const sessions = joinActivity({ workers, backends: new Map(), hasAllRouters: true });
+  const { rows } = await formatClientsTable({ sessions, gaps: { missingMembers: [], missingProxies: [] } }, ALL);
+  expect(rows.map(row => row.filter(Boolean))).toEqual(counts);
 });

@@ -407,7 +407,8 @@ describe('logging in through the proxy', () => {
     const name = 'n'.repeat(63);
     await sql(fixture.primary, `CREATE ROLE ${name} LOGIN PASSWORD 'pw' CONNECTION LIMIT 1`);
     await login(`${name}a`, 'pw');
-    expect(fixture.proxy.terminateClients({ role: name })).toBe(1);
+    const page = await fixture.proxy.askClients({ kind: 'list-clients', workerIndex: 0, after: 0 });
+    expect(page?.clients?.map(({ role }) => role)).toContain(name);
   });
 
   test('G16: a REVOKE reaches reads at once at strong consistency, and otherwise with replay', async () => {

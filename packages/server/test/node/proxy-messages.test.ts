@@ -1,6 +1,6 @@
 import { mapRouterCounters, type RouterTraffic } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
-import { isClientsResponse, parseRemoteEvent, parseRouterReport } from '../../src/node/proxy-messages.ts';
+import { parseClientsResponse, parseRemoteEvent, parseRouterReport } from '../../src/node/proxy-messages.ts';
 
 const event = { atMs: 1, kind: 'of-a-newer-release', member: null, term: null, message: 'Text.', inputs: { n: 1 } };
 
@@ -16,8 +16,10 @@ test.each([{ atMs: 1e300 }, { kind: 'two\nlines' }, { message: null }, { inputs:
 );
 
 test("a router's list of clients must have the right types", () => {
-  const responses = [{ clients: [], terminated: 1 }, { clients: [null] }, { clients: [], terminated: {} }];
-  expect(responses.map(isClientsResponse)).toEqual([true, false, false]);
+  const valid = { proxy: 'p1', instance: 'a', workerCount: 1, clients: [] };
+  expect(parseClientsResponse(valid)).toEqual(valid);
+  for (const change of [{ clients: [null] }, { holders: [1] }, { workerCount: 1e9 }])
+    expect(() => parseClientsResponse({ ...valid, ...change })).toThrow('not valid');
 });
 
 test('the report of a proxy with pinned clients and a field of a newer release is valid', () => {

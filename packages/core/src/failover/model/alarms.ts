@@ -501,7 +501,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'router-full': {
     problem: '{router} has reached proxy.maxClients, and refuses new clients.',
-    effect: 'Their logins fail with SQLSTATE 53300. Connected clients can still write and read.',
+    effect: 'New logins fail with SQLSTATE 53300. Connected clients can still write and read.',
     remedy:
       '`understudy activity list` shows the clients. If the largest user has leaked its connections, end them with `understudy activity terminate {filter}`. Otherwise raise proxy.maxClients.',
     cleared: '{router} accepts new clients again.',
