@@ -25,10 +25,12 @@ export const STARTUP_PROCESS_SQL: string = `SELECT pid, wait_event IN ('Recovery
 const toTag = (time: string): string => `to_hex((extract(epoch FROM ${time}) * 1000000)::int8)`;
 const toAgeMs = (time: string): string => `greatest(0, round(extract(epoch FROM now() - ${time}) * 1000))`;
 const STATE_START_SQL = 'coalesce(state_change, backend_start)';
+/** A statement has the encoding of its own database, so a function that reads it as characters can fail. */
+const STATEMENT_SQL = "encode(substr(replace(query, chr(92), repeat(chr(92), 2))::bytea, 1, 2000), 'base64')";
 const TRANSACTION_TAG_SQL = `right(${toTag(`coalesce(xact_start, ${STATE_START_SQL})`)}, 6)`;
 
 /**
- * Returns one value: a JSON array of `ServerBackend`, whose statements still have their constants. Without
+ * Returns one value: a JSON array of `ServerBackend`, whose statements are in Base64, with constants. Without
  * pg_read_all_stats, the rows of other roles have only their names, and the state `unknown`.
  */
 export const BACKENDS_SQL: string = `WITH startup AS MATERIALIZED (${STARTUP_PROCESS_SQL}),
@@ -49,7 +51,7 @@ export const BACKENDS_SQL: string = `WITH startup AS MATERIALIZED (${STARTUP_PRO
     CASE WHEN xact_start IS NOT NULL THEN ${toAgeMs('xact_start')} END AS "transactionAgeMs",
     coalesce(${TRANSACTION_TAG_SQL}, '') AS "transactionTag",
     CASE WHEN state = 'active' AND backend_type <> 'walsender' THEN wait_event_type || ':' || wait_event END AS "waitEvent",
-    CASE WHEN state IS NULL THEN '' ELSE left(query, 2000) END AS statement,
+    CASE WHEN state IS NULL THEN '' ELSE ${STATEMENT_SQL} END AS statement,
     CASE WHEN wait_event_type = 'Lock' OR awaited IS NOT NULL THEN pg_blocking_pids(pid) ELSE '{}' END AS "blockerPids",
     awaited AS "awaitedRelation", coalesce(held, '{}') AS "lockedRelations",
     coalesce((SELECT CASE WHEN is_lock AND a.pid::text = ANY (string_to_array(blockers, ',')) THEN 'yes'

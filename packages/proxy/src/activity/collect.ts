@@ -50,7 +50,12 @@ export async function collectActivity(
   const readBackends = async (server: ServerSource): Promise<ServerSource> => {
     const { member } = server;
     const rows = JSON.parse((await server.query(BACKENDS_SQL, QUERY_TIMEOUT_MS)) ?? '') as ServerBackend[];
-    for (const row of rows) backends.set(`${member}/${row.pid}`, { ...row, member });
+    for (const row of rows)
+      backends.set(`${member}/${row.pid}`, {
+        ...row,
+        member,
+        statement: Buffer.from(row.statement, 'base64').toString(),
+      });
     return server;
   };
   const answering = await Promise.all(

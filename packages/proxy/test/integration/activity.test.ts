@@ -141,6 +141,22 @@ test('G14: a direct connection that the role may not signal does not count as te
   expect(await activity.stop(request)).toMatchObject({ stopped: 1 });
 });
 
+test('a statement in another encoding does not hide its server', async () => {
+  await sql(
+    first.primary,
+    "create database latin encoding 'LATIN1' locale 'C' locale_provider libc template template0",
+  );
+  const { port } = first.primary.spec.settings;
+  const client = new pg.Client({ host: '127.0.0.1', port, user: 'app', password: 'pw', database: 'latin' });
+  await client.connect();
+  onTestFinished(() => client.end());
+  await client.query('select 7 as "a\\b" -- café');
+  expect(await activity.list({ database: 'latin', role: 'app' })).toMatchObject({
+    missingMembers: [],
+    sessions: [{ statement: expect.stringContaining('select $1 as "a\\b"') }],
+  });
+});
+
 test('one bad ID stops nothing', async () => {
   const client = await open('kept');
   const { id } = await find({ application: 'kept' });
