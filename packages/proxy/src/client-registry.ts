@@ -169,9 +169,12 @@ export class ClientRegistry {
   }
 
   /** Names the client that holds each of the worker's connections. */
-  listHolders(connections: readonly NamedBackend[]): BackendHolder[] {
+  listHolders(
+    connections: readonly NamedBackend[],
+    clients: Iterable<readonly [number, ConnectedClient]> = this.#clients,
+  ): BackendHolder[] {
     const holders = new Map<NamedBackend, string | null>(connections.map(each => [each, null]));
-    for (const [id, { session, getWalSender }] of this.#clients) {
+    for (const [id, { session, getWalSender }] of clients) {
       session?.forEachBackend(connection => holders.set(connection, String(id)));
       const walSender = getWalSender?.();
       if (walSender) holders.set(walSender, String(id));
@@ -193,14 +196,20 @@ export class ClientRegistry {
     return { clients };
   }
 
-  /** Returns the IDs of the clients that were signalled. */
-  stop({ action, targets }: ClientsRequest & { readonly kind: 'stop-clients' }): string[] {
-    return targets.flatMap(({ id, stateTag }) => {
+  /** Returns the IDs of the clients that were signalled, and the backends that each held at that moment. */
+  stop({
+    action,
+    targets,
+  }: ClientsRequest & { readonly kind: 'stop-clients' }): Pick<ClientsResponse, 'signalled' | 'holders'> {
+    const holders: BackendHolder[] = [];
+    const signalled = targets.flatMap(({ id, stateTag }) => {
       const client = this.#clients.get(Number(id));
       if (!client || (stateTag !== undefined && stateTag !== client.session?.describe(0).stateTag)) return [];
+      holders.push(...this.listHolders([], [[Number(id), client]]));
       this.signalLocal(Number(id), action);
       return id;
     });
+    return { signalled, holders };
   }
 }
 

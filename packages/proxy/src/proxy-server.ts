@@ -326,7 +326,7 @@ export class ProxyServer {
       case 'list-clients':
         return { ...identity, ...this.#clients.listPage(request.after) };
       case 'stop-clients':
-        return { ...identity, signalled: this.#clients.stop(request) };
+        return { ...identity, ...this.#clients.stop(request) };
     }
   };
 

@@ -61,7 +61,7 @@ export const BACKENDS_SQL: string = `WITH startup AS MATERIALIZED (${STARTUP_PRO
 
 /** A backend to signal, and what must not have changed since it was listed. */
 export interface SignalTarget {
-  readonly backend: ServerBackend;
+  readonly backend: Pick<ServerBackend, 'pid' | 'stateTag' | 'transactionTag'>;
   readonly unchanged: 'process' | 'transaction' | 'statement';
 }
 

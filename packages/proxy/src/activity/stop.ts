@@ -44,11 +44,11 @@ export async function stopSessions(
   ).flat();
   const others = sessions.filter(({ proxy }) => proxy === null);
   const toTargets = ({ id, proxy, backends }: SessionActivity): MemberTarget[] =>
-    backends.flatMap(key => {
+    backends.flatMap<MemberTarget>(key => {
+      if (proxy !== null) return { backend: snapshot.backends.get(key) ?? toNewBackend(key), unchanged: 'process' };
       const backend = snapshot.backends.get(key);
       const dependsOnTransaction = id !== key || request.blocking || request.inTransaction;
-      const unchanged =
-        proxy === null && dependsOnStatement ? 'statement' : dependsOnTransaction ? 'transaction' : 'process';
+      const unchanged = dependsOnStatement ? 'statement' : dependsOnTransaction ? 'transaction' : 'process';
       return backend ? { backend, unchanged } : [];
     });
   // A router only closes its client's connections and cancels their statements, which a function can ignore.
@@ -85,7 +85,10 @@ function hasAnswered(later: ActivitySnapshot, session: SessionActivity, earlier:
 const serves = ({ proxy, worker }: AnsweringWorker, session: SessionActivity): boolean =>
   session.proxy === proxy && session.worker === worker;
 
-/** Resolves to the worker's clients among `sessions` that it has signalled, or may have. */
+/**
+ * Resolves to the worker's clients among `sessions` that it has signalled, or may have. Each has the backends that it
+ * is known to have held at that moment, because the listed ones may serve other clients by now.
+ */
 async function signalClients(
   worker: AnsweringWorker,
   sessions: readonly SessionActivity[],
@@ -99,13 +102,28 @@ async function signalClients(
     const targets = page.map(({ id, stateTag }) => (dependsOnStatement ? { id, stateTag } : { id }));
     const request = { kind: 'stop-clients', workerIndex: worker.worker - 1, action, targets } as const;
     const response = await askWorker(worker.router, request).catch(() => null);
-    if (response === null) return [...signalled, ...own.slice(start)];
-    signalled.push(...page.filter(({ id }) => response.signalled?.includes(id)));
+    if (response === null) return [...signalled, ...own.slice(start).map(each => ({ ...each, backends: [] }))];
+    for (const session of page.filter(({ id }) => response.signalled?.includes(id))) {
+      const backends = (response.holders ?? []).filter(([, id]) => id === session.id).map(([key]) => key);
+      signalled.push({ ...session, backends });
+    }
   }
   return signalled;
 }
 
-type MemberTarget = SignalTarget & { readonly backend: MemberBackend };
+type MemberTarget = SignalTarget & { readonly backend: Pick<MemberBackend, 'member' | 'kind'> };
+
+/** Describes a backend that a router has opened since the servers were asked. */
+function toNewBackend(key: string): MemberTarget['backend'] {
+  const slash = key.lastIndexOf('/');
+  return {
+    member: key.slice(0, slash),
+    pid: Number(key.slice(slash + 1)),
+    kind: 'user',
+    stateTag: '',
+    transactionTag: '',
+  };
+}
 
 /** Resolves to the targets, as `MEMBER/PID`, that their server has found changed or gone. Never rejects. */
 export async function signalBackends(

@@ -21,12 +21,23 @@ let first: ProxyFixture;
 let second: ProxyFixture;
 let activity: ActivityService;
 
-function createService(user: string, change: Partial<ProxyOptions> = {}): ActivityService {
+function createService(
+  user: string,
+  change: Partial<ProxyOptions> = {},
+  beforeStop?: () => Promise<void>,
+): ActivityService {
   const options = testProxyOptions({ peers: [first, first, second].map(({ port }) => `127.0.0.1:${port}`), ...change });
   const peers = new ProxyPeers(options, createSingleWorkerContext(), () => undefined);
   const login = { ...options, router: { user, password: 'pw', database: 'postgres' } };
   return new ActivityService({
-    routers: () => peers.listRouters(),
+    routers: async () =>
+      (await peers.listRouters()).map(({ name, ask }) => ({
+        name,
+        ask: async request => {
+          if (request.kind === 'stop-clients') await beforeStop?.();
+          return await ask(request);
+        },
+      })),
     servers: () => [first.primary, ...first.replicas].map(m => createServerSource(m.id, toRoutableServer(m), login)),
   });
 }
@@ -37,6 +48,7 @@ beforeAll(async () => {
   await sql(
     first.primary,
     `create role app login password 'pw'; create role dba superuser login password 'pw';
+     create role plain login password 'pw'; create role signaller login password 'pw' in role pg_signal_backend;
      create role watcher login password 'pw' in role pg_monitor; create table t (i int); alter table t owner to app`,
   );
   activity = createService('dba');
@@ -155,6 +167,38 @@ test('a statement in another encoding does not hide its server', async () => {
     missingMembers: [],
     sessions: [{ statement: expect.stringContaining('select $1 as "a\\b"') }],
   });
+});
+
+test.each(['plain', 'signaller'])(
+  '%s spares a backend that has changed hands since the list',
+  { tags: 'slow' },
+  async user => {
+    const culprit = await open('shared');
+    const bystanders: pg.Client[] = [];
+    await culprit.query('begin; lock t in row share mode');
+    const { id, backends } = await find({ application: 'shared', inTransaction: true });
+    const service = createService(user, {}, async () => {
+      await culprit.query('commit');
+      await until('another client has the backend', async () => {
+        bystanders.push(await open('shared'));
+        await bystanders.at(-1)!.query('begin; lock t in row share mode');
+        return (await activity.list({ ids: backends, inTransaction: true })).total === 1;
+      });
+    });
+    expect(await service.stop({ action: 'terminate', ids: [id] })).toMatchObject({ stopped: 1 });
+    for (const bystander of bystanders) await bystander.query('commit');
+  },
+);
+
+test('G14: terminate ends a backend that the client has taken since the list', async () => {
+  const client = await open('late');
+  const body = 'for i in 1..1000 loop begin perform pg_sleep(60); exception when query_canceled then end; end loop';
+  const service = createService('dba', {}, async () => {
+    void client.query(`do $$begin ${body}; end$$`).catch(toCode);
+    await find({ application: 'late' }, ({ waitEvent }) => waitEvent === 'Timeout:PgSleep');
+  });
+  expect(await service.stop({ action: 'terminate', application: 'late' })).toMatchObject({ stopped: 1 });
+  expect(await sql(first.primary, "select pid from pg_stat_activity where query like 'do $$%'")).toEqual([]);
 });
 
 test('one bad ID stops nothing', async () => {
