@@ -4,7 +4,7 @@ import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
-import type { BackendHolder, RouterClient } from '@understudy/core/activity';
+import type { BackendHolder, ReportedClient } from '@understudy/core/activity';
 import type { RouterTraffic } from '@understudy/core/routing';
 import {
   type BackendConnection,
@@ -185,7 +185,7 @@ export class ClientRegistry {
   /** The cursor is the time of a login, in whose order the clients are stored. */
   listPage(after: number): Pick<ClientsResponse, 'clients' | 'next'> {
     const nowMs = performance.now();
-    const clients: RouterClient[] = [];
+    const clients: ReportedClient[] = [];
     let next = after;
     for (const client of this.#clients.values()) {
       if (client.connectedAtMs <= after) continue;
@@ -213,7 +213,7 @@ export class ClientRegistry {
   }
 }
 
-function describeClient(client: ConnectedClient, nowMs: number): RouterClient {
+function describeClient(client: ConnectedClient, nowMs: number): ReportedClient {
   const { session } = client;
   const connectedMs = Math.round(nowMs - client.connectedAtMs);
   const described = session?.describe(nowMs);
@@ -233,6 +233,7 @@ function describeClient(client: ConnectedClient, nowMs: number): RouterClient {
     statement: described?.statement ?? '',
     pins: session?.pinReasons ?? [],
     lastRoute: session?.lastRoute ?? '',
+    hasOutlivedCancel: session?.hasOutlivedCancel,
   };
 }
 

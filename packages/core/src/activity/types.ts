@@ -27,6 +27,12 @@ export interface RouterClient {
   readonly statement: string;
 }
 
+/** A client in a worker's answer. */
+export interface ReportedClient extends RouterClient {
+  /** True if the statement that was last cancelled has run to its end all the same. */
+  readonly hasOutlivedCancel?: boolean | undefined;
+}
+
 /** A client of a router or of a server, joined with its backends. */
 export interface SessionActivity extends RouterClient {
   /** Null for a direct connection, and for a backend that no client holds. */
@@ -126,7 +132,7 @@ export interface WorkerActivity {
   readonly proxy: string;
   /** Numbered from 1. */
   readonly worker: number;
-  readonly clients: readonly RouterClient[];
+  readonly clients: readonly ReportedClient[];
   /** Read before and after the servers were asked. A backend's row is a client's only if both name that client. */
   readonly holdersBefore: readonly BackendHolder[];
   readonly holdersAfter: readonly BackendHolder[];

@@ -5,7 +5,7 @@ import {
   BACKENDS_SQL,
   joinActivity,
   type MemberBackend,
-  type RouterClient,
+  type ReportedClient,
   type ServerBackend,
   type SessionActivity,
   type WorkerActivity,
@@ -93,7 +93,7 @@ async function findWorkers(router: RouterSource, onError: (error: Error) => []):
 
 async function readClients({ router, workerIndex, proxy, holders = [] }: FoundWorker): Promise<AnsweringWorker> {
   const { holders: holdersAfter = [] } = await askWorker(router, { kind: 'list-backends', workerIndex });
-  const clients: RouterClient[] = [];
+  const clients: ReportedClient[] = [];
   for (let pages = 0, after = 0; pages < MAX_PAGES; pages++) {
     const page = await askWorker(router, { kind: 'list-clients', workerIndex, after });
     clients.push(...(page.clients ?? []));

@@ -1,6 +1,6 @@
 // The routers and servers from which the list of clients is built, and the requests that a router answers.
 
-import type { ActivityAction, BackendHolder, RouterClient } from '@understudy/core/activity';
+import type { ActivityAction, BackendHolder, ReportedClient } from '@understudy/core/activity';
 
 /** A request for one worker of a proxy. Each is small, so that the worker serves its clients in between. */
 export type ClientsRequest = { readonly workerIndex: number } & (
@@ -22,7 +22,7 @@ export interface ClientsResponse {
   readonly instance: string;
   readonly workerCount: number;
   readonly holders?: readonly BackendHolder[] | undefined;
-  readonly clients?: readonly RouterClient[] | undefined;
+  readonly clients?: readonly ReportedClient[] | undefined;
   /** Absent on the last page. */
   readonly next?: number | undefined;
   /** The IDs of the clients that were signalled. */

@@ -23,7 +23,7 @@ const CHECK_DELAYS_MS = [20, 100, 400, 1000, 2000];
 
 export interface StopOutcome {
   readonly stopped: number;
-  /** The sessions that were not seen to end. The rest had ended or moved on before the signal. */
+  /** The sessions that were not seen to end. The rest had ended or moved on before the signal took effect. */
   readonly remaining: readonly SessionActivity[];
 }
 
@@ -57,20 +57,27 @@ export async function stopSessions(
   const signalled = [...clients, ...others.filter(({ backends }) => !backends.some(key => changed.has(key)))];
 
   let remaining = signalled;
+  let missed = 0;
   for (const delayMs of CHECK_DELAYS_MS) {
     if (remaining.length === 0) break;
     await sleep(delayMs);
     const later = await collectActivity([...new Set(snapshot.workers.map(each => each.router))], snapshot.servers);
     const listed = new Map(later.sessions.map(each => [getKey(each), each]));
+    const outlived = new Set(
+      later.workers.flatMap(each => each.clients.filter(c => c.hasOutlivedCancel).map(c => c.id)),
+    );
     remaining = remaining.filter(session => {
       const now = listed.get(getKey(session));
       if (!hasAnswered(later, session, snapshot)) return true;
-      if (action === 'cancel') return now?.stateTag === session.stateTag;
-      return now !== undefined || session.backends.some(key => later.backends.has(key) && !changed.has(key));
+      if (action === 'terminate')
+        return now !== undefined || session.backends.some(key => later.backends.has(key) && !changed.has(key));
+      if (now?.stateTag === session.stateTag) return true;
+      if (outlived.has(session.id)) missed += 1;
+      return false;
     });
     if (later.gaps.missingMembers.length + later.gaps.missingProxies.length > 0) break;
   }
-  return { stopped: signalled.length - remaining.length, remaining };
+  return { stopped: signalled.length - remaining.length - missed, remaining };
 }
 
 /** True if the session's absence from `later` would prove something. */

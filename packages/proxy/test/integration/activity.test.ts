@@ -201,6 +201,17 @@ test('G14: terminate ends a backend that the client has taken since the list', a
   expect(await sql(first.primary, "select pid from pg_stat_activity where query like 'do $$%'")).toEqual([]);
 });
 
+test('G14: a statement that succeeds in spite of its cancel does not count as cancelled', async () => {
+  const client = await open('survivor');
+  const cancel = async (statement: string): Promise<unknown[]> => {
+    const outcome = client.query(statement).then(({ command }) => command, toCode);
+    const { id } = await find({ application: 'survivor' }, ({ waitEvent }) => waitEvent === 'Timeout:PgSleep');
+    return [(await activity.stop({ action: 'cancel', ids: [id] })).stopped, await outcome];
+  };
+  expect(await cancel('do $$begin perform pg_sleep(600); exception when query_canceled then end$$')).toEqual([0, 'DO']);
+  expect(await cancel('select pg_sleep(600), txid_current()')).toEqual([1, '57014']);
+});
+
 test('one bad ID stops nothing', async () => {
   const client = await open('kept');
   const { id } = await find({ application: 'kept' });

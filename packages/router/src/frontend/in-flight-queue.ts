@@ -121,6 +121,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   readonly isSession = true;
   /** Backends whose FATAL error ends the session, unless their server is stopping. No request may start meanwhile. */
   pendingTerminationCount = 0;
+  /** True if the request that was last cancelled has run to its end on the server all the same. */
+  hasOutlivedCancel = false;
   /** Set before the session gets its first connection. */
   #observer!: InFlightObserver;
   readonly #client: ClientStream;
@@ -337,6 +339,11 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     }
   }
 
+  /** Call this before each cancel. */
+  forgetLastCancel(): void {
+    this.hasOutlivedCancel = false;
+  }
+
   #onReady(entry: Entry): void {
     const { connection } = entry;
     this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
@@ -350,6 +357,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.#sendWithheld(entry);
     this.shift();
     this.#observer.onResponseComplete(entry, connection.status);
+    if (entry.request.progress.isCanceled && !entry.failed && !entry.request.hasNextPart) this.hasOutlivedCancel = true;
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (entry.hasPreamble) this.#reportParametersAfterPreamble(entry, resetSettings);

@@ -536,12 +536,18 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   async cancel(): Promise<void> {
     const { context, inFlight, queue } = this.#components;
     context.stats.totals.cancels += 1;
+    inFlight.forgetLastCancel();
     if (this.#reader.isScanCancelable) this.#reader.cancelScan();
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#dispatcher.cancelRead()) this.resume();
     else if (this.#waiter.cancel()) this.flushClient();
     else await inFlight.head?.connection.cancel(context.options.connectTimeoutMs);
+  }
+
+  /** See `InFlightQueue.hasOutlivedCancel`. */
+  get hasOutlivedCancel(): boolean {
+    return this.#components.inFlight.hasOutlivedCancel;
   }
 
   /** Sends the error to the client and ends the session. */

@@ -1,7 +1,7 @@
 // Validates what a proxy reports, because the members do not trust a proxy. Unknown keys are accepted,
 // because a newer release may have added them.
 
-import type { RouterClient } from '@understudy/core/activity';
+import type { ReportedClient } from '@understudy/core/activity';
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
 import {
   type ClientGroup,
@@ -182,7 +182,7 @@ export function parseRemoteEvent(content: unknown): UnsavedEvent {
   return eventSchema.parse(content) as UnsavedEvent;
 }
 
-const clientSchema = objectOf<RouterClient>({
+const clientSchema = objectOf<ReportedClient>({
   id: text.regex(/^\d+$/),
   clientAddress: text,
   application: text,
@@ -197,6 +197,7 @@ const clientSchema = objectOf<RouterClient>({
   waitEvent: text.nullable(),
   pins: z.array(text),
   lastRoute: text,
+  hasOutlivedCancel: z.boolean().optional(),
   statement: text,
 });
 
