@@ -33,7 +33,7 @@ describe('the page', () => {
     const wrong = foreign.filter(
       ({ name, from, isType }) =>
         !(isType || USERS_OF_CORE.has(name)) ||
-        !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
+        !(from.endsWith('/server/src/api/types.ts') || /^@understudy\/core\/(cluster|activity)$/.test(from)),
     );
     expect(wrong).toEqual([]);
   });

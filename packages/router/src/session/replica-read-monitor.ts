@@ -9,11 +9,11 @@ import type { SessionContext } from '../frontend/session-context.ts';
 import { type InFlightRequest } from '../state/in-flight-request.ts';
 import { TICK_MS } from '../stats/background-timer.ts';
 
-type Components = SessionComponents<'state' | 'inFlight' | 'backends' | 'earlyBegin'>;
+type Components = SessionComponents<'state' | 'queue' | 'inFlight' | 'backends' | 'earlyBegin'>;
 
 interface MonitoredSession {
   readonly components: Components;
-  onTick(nowMs: number): void;
+  recordActive(nowMs: number): void;
 }
 
 /** Returns the processes that wait for a table, each with the replay position if more WAL has arrived. */
@@ -52,7 +52,7 @@ export class ReplicaReadMonitor {
     const cutoffMs = nowMs - TICK_MS;
     for (const session of this.#sessions) {
       const { components } = session;
-      session.onTick(nowMs);
+      if (components.inFlight.size > 0 || components.queue.size > 0) session.recordActive(nowMs);
       components.earlyBegin.sweep();
       this.#enforceStatementTimeout(components);
       if (components.inFlight.size > 0 || components.state.status !== 'I') timer.recordActivity();

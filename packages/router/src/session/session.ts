@@ -494,9 +494,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /** Call this at each tick of the router's timer, so that the time of a long statement does not count as idle. */
-  onTick(nowMs: number): void {
-    if (this.activity === 'active') this.#history.activeAtMs = nowMs;
+  /** Call this regularly during a long request, so that its time does not count as idle afterwards. */
+  recordActive(nowMs: number): void {
+    this.#history.activeAtMs = nowMs;
   }
 
   describe(nowMs: number): SessionDescription {

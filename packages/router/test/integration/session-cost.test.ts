@@ -73,7 +73,7 @@ async function runAll(c: pg.Client, texts: readonly string[]): Promise<void> {
 }
 
 const getPinReasons = async (c: pg.Client): Promise<string[]> =>
-  (await c.query('SHOW understudy.clients')).rows.map(row => row.pinned_by);
+  (await c.query('SHOW understudy.clients')).rows.filter(row => row.proxy).map(row => row.pinned_by);
 
 describe("G11: the primary runs only the client's statements", () => {
   test.each([

@@ -144,7 +144,7 @@ test('a text over the limit keeps its backend until DISCARD ALL, and no other cl
   await expect(client.query('SELEC'.padEnd(201))).rejects.toMatchObject({ code: '42601' });
   expect(await read(client)).toBe('a@replica');
   const { rows } = await client.query("SELECT put('app.unseen', 'b'), pg_backend_pid() AS pid".padEnd(201));
-  expect((await client.query('SHOW understudy.clients')).rows).toMatchObject([
+  expect((await client.query('SHOW understudy.clients')).rows.filter(row => row.proxy)).toMatchObject([
     { pinned_by: 'effects of SQL that is too long to analyze' },
   ]);
   expect(await read(client, 'app.unseen')).toBe('b@primary');

@@ -119,7 +119,7 @@ test('a transaction that begins after the termination of a backend that its sess
   // The session keeps its backend until the router has read this definition.
   await c.query('create view v as select');
   await c.query('table v');
-  expect((await c.query('SHOW understudy.clients')).rows).toMatchObject([
+  expect((await c.query('SHOW understudy.clients')).rows.filter(row => row.proxy)).toMatchObject([
     { pinned_by: 'definitions that the router is reading' },
   ]);
   const admin = await connectTo(fixture.primary);

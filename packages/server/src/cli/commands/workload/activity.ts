@@ -11,7 +11,7 @@ import {
   type SessionActivity,
   type StopResult,
 } from '@understudy/core/activity';
-import { EXIT_CODES, type ExitCode, formatMeasuredDuration } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatMeasuredDuration, UnderstudyError } from '@understudy/core/cluster';
 import { connectToClusterOrProxy } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { formatTable, type TableColumn } from '../../output/table.ts';
@@ -51,7 +51,7 @@ const formatSessions = (sessions: readonly SessionActivity[]): readonly string[]
     PROXY: row => row.proxy ?? '',
     BACKENDS: row => row.backends.join(' '),
     TRANSACTION: row => (row.transactionAgeMs === null ? '' : formatMeasuredDuration(row.transactionAgeMs)),
-    'IN STATE': row => formatMeasuredDuration(row.stateAgeMs),
+    'IN STATE': row => (row.state === 'unknown' ? '' : formatMeasuredDuration(row.stateAgeMs)),
     STATE: describeState,
     BLOCKS: describeBlocked,
     'PINNED BY': row => row.pins.join(', '),
@@ -89,6 +89,10 @@ export async function run(context: CommandContext, options: Options): Promise<Ex
   const { terminal } = context;
   const { action, ids, application, address, role, database, inTransaction, pinned, blocking, dryRun, json } = options;
   const filter = { application, address, role, database, idleForMs: options.idleFor, inTransaction, pinned, blocking };
+  if (action !== undefined && !ids?.length && Object.values(filter).every(value => value === undefined)) {
+    const why = 'choose the clients by ID, or with an option such as --application';
+    throw new UnderstudyError('bad-option', { option: 'ID', why, command: `activity ${action}` });
+  }
   const client = await connectToClusterOrProxy(context, options, 'activity');
   const print = (result: object, lines: () => readonly string[]): void =>
     terminal.out(`${json ? JSON.stringify(result) : lines().join('\n')}\n`);
