@@ -46,7 +46,7 @@ function formatGroup({ application, address, clients, ...counts }: ClientGroup):
   return NAMES.map(name => cells[name] ?? null);
 }
 
-/** Has only the sessions whose role `maySee` accepts. The rows are encoded in steps, between which others are served. */
+/** Has only the sessions whose role `maySee` accepts. Other clients are served between the pages of rows. */
 export async function formatClientsTable(
   snapshot: Pick<ActivitySnapshot, 'sessions' | 'gaps'>,
   maySee: (role: string) => boolean,

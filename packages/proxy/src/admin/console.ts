@@ -37,8 +37,8 @@ export class AdminConsole {
   }
 
   /**
-   * Returns the table as `viewer` may see it. As in pg_stat_activity, the viewer needs the privileges of a row's role or
-   * of pg_read_all_stats (HAS_PGSTAT_PERMISSIONS in pgstatfuncs.c). If no server answers, it has only its own.
+   * Returns the table as `viewer` may see it. As in pg_stat_activity, the viewer needs the privileges of a row's role
+   * or of pg_read_all_stats (HAS_PGSTAT_PERMISSIONS in pgstatfuncs.c). If no server answers, it has only its own.
    */
   async show(table: RouterTableName, viewer: string): Promise<LocalStatementResult> {
     const hasRowsOfRoles = table === 'clients' || table === 'pools' || table === 'reads';

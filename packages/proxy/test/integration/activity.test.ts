@@ -65,7 +65,7 @@ async function open(name: string, port = first.port): Promise<pg.Client> {
 }
 const openDirect = (name: string): Promise<pg.Client> => open(name, first.primary.spec.settings.port);
 const toCode = ({ code }: { code: string }): string => code;
-const find = (filter: ClientFilter, accepts = (_: SessionActivity): unknown => true): Promise<SessionActivity> =>
+const find = (filter: ClientFilter, accepts: (each: SessionActivity) => unknown = Boolean): Promise<SessionActivity> =>
   until(JSON.stringify(filter), async () => (await activity.list(filter)).sessions.find(accepts) ?? null);
 const findBlocked = (application: string) => find({ application }, ({ blockedBy }) => blockedBy.length);
 
