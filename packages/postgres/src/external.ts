@@ -20,6 +20,7 @@ export {
   SubscriptionHandover,
 } from './import/source-subscriptions.ts';
 export { listUnreadableUnloggedData } from './import/unlogged-data.ts';
+export { readUndumpedState, rehearseUpgrade } from './import/upgrade-rehearsal.ts';
 export {
   inspectServerAndInstallation,
   type ServerInspection,

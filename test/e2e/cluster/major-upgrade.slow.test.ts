@@ -97,7 +97,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(await queryFork(after)).toBe(`18 ${rows}`);
   });
 
-  it('refuses without changing anything, and keeps the old version if pg_upgrade fails later', async () => {
+  it('refuses without changing anything', async () => {
     await start('--provider', 'conda');
     const { members } = await cluster.status();
     for (const [sql, undo, message] of [
@@ -117,10 +117,22 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(existsSync(join(cluster.data, 'members/n1/upgrade'))).toBe(false);
     const pids = (list: typeof members): unknown => list.map(({ postmasterPid }) => postmasterPid);
     expect(pids((await cluster.status()).members)).toEqual(pids(members));
+  });
 
-    // PostgreSQL 18 has no such column. The check does not notice that; restoring the schema does.
-    await query('CREATE VIEW v AS SELECT wal_write FROM pg_stat_wal');
-    expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 1, stderr: expect.stringContaining('wal_write') });
+  it('keeps the old version if pg_upgrade fails on a view that was created after the rehearsal', async () => {
+    await start('--provider', 'conda');
+    const client = new pg.Client((await cluster.command('url', '--role', 'primary')).stdout.trim());
+    await client.connect();
+    // The rehearsal reads template1 first, and then waits for this lock.
+    await client.query('BEGIN; LOCK t');
+    const upgrading = cluster.command(...UPGRADE);
+    await until('the dump waits', () => query('SELECT true FROM pg_locks WHERE NOT granted').then(Boolean));
+    await query(
+      'CREATE VIEW v AS SELECT wal_write FROM pg_stat_wal',
+      Object.assign(new URL(cluster.url), { pathname: '/template1' }).href,
+    );
+    await client.end();
+    expect(await upgrading).toMatchObject({ code: 1, stderr: expect.stringContaining('wal_write') });
     await cluster.waitUntilHealthy();
     expect(await query(VERSION_AND_ROWS)).toBe('17 1');
   });

@@ -33,7 +33,7 @@ const SCHEMA = `GRANT EXECUTE ON FUNCTION pg_ls_dir(text) TO staff; REVOKE EXECU
   CREATE FUNCTION secret() RETURNS int SECURITY DEFINER RETURN 1; REVOKE ALL ON FUNCTION secret FROM PUBLIC;
   ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO "Guest"; SELECT lo_create(7000); GRANT SELECT ON LARGE OBJECT 7000 TO staff`;
 /** A dump omits this. */
-const UNDUMPED = `CREATE USER MAPPING FOR staff SERVER other OPTIONS (password 'hidden'); ALTER ROLE ALL SET lock_timeout = '1h';
+const UNDUMPED = `CREATE USER MAPPING FOR staff SERVER other OPTIONS (password 'hidden');
   SET ROLE postgres; CREATE EXTENSION seg`;
 
 async function query(url: string, text: string): Promise<unknown[]> {
@@ -117,7 +117,6 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
     expect(early).toEqual([
       expect.stringMatching(/^extension seg \(database shop\): lost owner postgres/),
       'user mapping for staff on server other (database shop): lost its options (hidden from the role that copies)',
-      'all roles: lost the setting lock_timeout',
       'role postgres: lost the right to alter and grant roles without ADMIN OPTION',
       'role understudy: new',
       'table public.inherited (database template1): missing',
@@ -130,7 +129,7 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
     expectSuccess(outcome);
     expect(differences()).toEqual([...early, 'database shop: gained TEMPORARY for PUBLIC']);
     expect(outcome.stderr).toMatch(/without their passwords.* postgres/);
-    expect(outcome.stderr).toContain('all roles: lost the setting lock_timeout');
+    expect(outcome.stderr).toContain('table public.inherited (database template1): missing');
     await expectRowSecurity(cluster);
   });
 

@@ -99,18 +99,7 @@ export interface PgUpgradeOptions {
 export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
   const { target, check } = options;
   const { account, paths, provider } = target;
-  // A socket's path is limited to about 100 bytes. Only the account can enter this directory, so `trust` is safe.
-  const socketDirectory = await mkdtemp('/tmp/understudy-upgrade-');
-  try {
-    await chownToAccount(account, socketDirectory);
-    const hbaFile = join(socketDirectory, 'hba.conf');
-    await writeFileAtomically(account, hbaFile, 'local all all trust\n');
-    const serverOptions = [
-      `hba_file=${hbaFile}`,
-      'synchronous_standby_names=',
-      'logging_collector=off',
-      'log_destination=stderr',
-    ].flatMap(setting => ['-c', setting]);
+  await withPrivateSocket(account, async (socketDirectory, serverOptions) => {
     const args = [
       `--old-bindir=${options.old.binDirectory}`,
       `--old-datadir=${options.oldDataDirectory}`,
@@ -127,6 +116,27 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
     ];
     const { isSuccess, output } = await runUntilParentExits(join(provider.binDirectory, 'pg_upgrade'), args, options);
     if (!isSuccess) throw new Error(`pg_upgrade failed:\n${await describeFailure(output, target)}`);
+  });
+}
+
+/** Calls `use` with a directory for a temporary server's socket, and the options that let the account log in there. */
+export async function withPrivateSocket<T>(
+  account: ServerSpec['account'],
+  use: (socketDirectory: string, serverOptions: readonly string[]) => Promise<T>,
+): Promise<T> {
+  // A socket's path is limited to about 100 bytes. Only the account can enter this directory, so `trust` is safe.
+  const socketDirectory = await mkdtemp('/tmp/understudy-upgrade-');
+  try {
+    await chownToAccount(account, socketDirectory);
+    const hbaFile = join(socketDirectory, 'hba.conf');
+    await writeFileAtomically(account, hbaFile, 'local all all trust\n');
+    const serverOptions = [
+      `hba_file=${hbaFile}`,
+      'synchronous_standby_names=',
+      'logging_collector=off',
+      'log_destination=stderr',
+    ].flatMap(setting => ['-c', setting]);
+    return await use(socketDirectory, serverOptions);
   } finally {
     await rm(socketDirectory, { recursive: true, force: true });
   }
@@ -187,12 +197,22 @@ async function describeFailure(output: string, { account, paths }: ServerSpec): 
   return lines.join('\n');
 }
 
+/** The statements that restore what pg_upgrade leaves out, for the whole server and by database. */
+export interface UndumpedState {
+  readonly server: readonly string[];
+  readonly databases: ReadonlyMap<string, readonly string[]>;
+}
+
 /**
  * Fills the target from the cleanly stopped old directory, and returns its system identifier. The new data is on
  * `timeline`, whose history continues the old one, so that routers find their sessions' commits in it. A promotion
  * would change the timeline too, but any recovery empties the unlogged tables. Throws like `runPgUpgrade`.
  */
-export async function convertDataDirectory(options: PgUpgradeOptions, timeline: number): Promise<string> {
+export async function convertDataDirectory(
+  options: PgUpgradeOptions,
+  timeline: number,
+  undumped: UndumpedState,
+): Promise<string> {
   const { target, oldDataDirectory } = options;
   const oldTimeline = (await readControlFile(oldDataDirectory)).timeline;
   const oldHistory = await readIfExists(join(oldDataDirectory, 'pg_wal', timelineHistoryFileName(oldTimeline)));
@@ -215,7 +235,9 @@ export async function convertDataDirectory(options: PgUpgradeOptions, timeline: 
     `${oldHistory}${oldTimeline}\t${formatLsn(checkpointLsn)}\tupgraded\n`,
   );
   // pg_resetwal leaves wal_level = minimal in pg_control, with which the server could not start as a standby.
-  await runSingleUser({ account, provider, directory, statements: [] });
+  await runSingleUser({ account, provider, directory, statements: undumped.server });
+  for (const [database, statements] of undumped.databases)
+    if (statements.length > 0) await runSingleUser({ account, provider, directory, statements, databases: [database] });
   return systemId;
 }
 

@@ -21,7 +21,15 @@ interface DatabaseCheck {
   readonly advice: string;
 }
 
+/** pg_dump attaches such a partition like any other. */
+export const PENDING_DETACH_CHECK: DatabaseCheck = {
+  sql: `SELECT inhrelid::regclass || ' of ' || inhparent::regclass FROM pg_inherits i WHERE to_jsonb(i) @> '{"inhdetachpending": true}'`,
+  problem: 'Detached rows would be back, because DETACH PARTITION CONCURRENTLY has not finished for',
+  advice: 'Let it finish, or run ALTER TABLE … DETACH PARTITION … FINALIZE.',
+};
+
 const READ_CHECKS: readonly DatabaseCheck[] = [
+  PENDING_DETACH_CHECK,
   {
     sql: `SELECT c.oid::regclass FROM ${DUMPED_RELATIONS_SQL}
       AND NOT (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')) ORDER BY c.oid`,
@@ -174,7 +182,7 @@ async function checkFreeSlotsAndSenders(
 }
 
 /** Returns the server's message if it refuses the login, or else null. Throws if the server does not answer. */
-async function findLoginRefusal(endpoint: Endpoint): Promise<string | null> {
+export async function findLoginRefusal(endpoint: Endpoint): Promise<string | null> {
   try {
     return await withConnection(endpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, async () => null);
   } catch (error) {

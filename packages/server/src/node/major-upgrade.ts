@@ -19,6 +19,7 @@ import { isAccessible, monotonicMs, pollUntil, SerialQueue, sleep, writeFileAtom
 import { rename } from '@understudy/os/fs';
 import { type Endpoint, superuserLoginWithFallbacks } from '@understudy/postgres/client';
 import { analyzeUpgradedData, convertDataDirectory } from '@understudy/postgres/datadir';
+import { readUndumpedState } from '@understudy/postgres/external';
 import { readControlFile } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import type { StatusDocument } from '../api/types.ts';
@@ -281,15 +282,18 @@ export class MajorUpgradeRunner {
     const { signal } = step;
     const { primary, timeline } = this.#state.rule!;
     const member = this.#member(primary);
+    const undumped = await readUndumpedState(this.#primaryEndpoint, signal);
     await writeFileAtomically(member.account, upgradePaths(member.directory).conversionMarker, '');
     this.#reportInPlaceOfAgent(primary);
     await member.stop();
     const { checkpointLsn } = await readControlFile(conversion.oldDataDirectory);
-    const newSystemId = await convertDataDirectory({ ...conversion, signal }, timeline + 1).catch(async error => {
-      // The copy may have filled the disk on which the failure is to be recorded.
-      await discardConvertedData(member);
-      throw error;
-    });
+    const newSystemId = await convertDataDirectory({ ...conversion, signal }, timeline + 1, undumped).catch(
+      async error => {
+        // The copy may have filled the disk on which the failure is to be recorded.
+        await discardConvertedData(member);
+        throw error;
+      },
+    );
     await requireAcceptedSettings(conversion.target, this.#state, this.#controls.operatorSettings());
     const findFallbacks = (): readonly MemberId[] | null => {
       const caughtUp = listFallbackCandidates(this.#state).filter(id => {

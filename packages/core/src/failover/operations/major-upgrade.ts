@@ -231,6 +231,7 @@ export function describeUpgradeRequest(state: ClusterState, request: MajorUpgrad
   const waitsForCopy = rule !== null && chooseInitialSyncQuorum(state, rule.primary).acks > 0;
   return [
     `Each machine checks its programs and extensions of PostgreSQL ${request.to}.`,
+    'The roles and the schema are restored into a scratch server, and compared with the original.',
     'The routers let open transactions end and make new statements wait, each for at most proxy.holdTimeoutMs.',
     `The primary stops, and pg_upgrade ${listFallbackCandidates(state).length > 0 ? 'links' : 'copies'} its files.`,
     waitsForCopy

@@ -95,12 +95,12 @@ export const CLIENT_SESSIONS_SQL = `SELECT count(*) FROM pg_stat_activity WHERE 
   AND coalesce(backend_type = 'client backend', true) AND application_name <> 'understudy_copy' AND usename !~ '^understudy_'`;
 
 /**
- * Selects the `name` and the `value` of each setting of a database, or of a role in a database. Omits the setting with
- * which operators stop the writers for the cutover.
+ * Selects the `name` and the `value` of each setting of a database, of a role in a database, or of all roles. Omits the
+ * setting with which operators stop the writers for the cutover.
  */
-export const DATABASE_SETTINGS_SQL: string = `SELECT concat('setting ', lower(split_part(value, '=', 1)), ' of ', 'role ' || rolname || ' in ', 'database ', datname) AS name, value
-  FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole, unnest(setconfig) value
-  WHERE datname IN (${USER_DATABASES_SQL}) AND value !~ '^default_transaction_read_only='`;
+export const DATABASE_SETTINGS_SQL: string = `SELECT concat('setting ', lower(split_part(value, '=', 1)), ' of ', 'role ' || rolname || ' in ', coalesce('database ' || datname, 'all roles')) AS name, value
+  FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole, unnest(setconfig) value
+  WHERE (datname IN (${USER_DATABASES_SQL}) OR (setdatabase, setrole) = (0, 0)) AND value !~ '^default_transaction_read_only='`;
 
 export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";

@@ -1,11 +1,21 @@
 // Names the roles, rights and objects in which a logical copy (the "target") differs from the external server (the
 // "source").
 
-import { type CopyDifference, compareCopy, type ObjectFacts } from '@understudy/core/import';
+import {
+  type CopyDifference,
+  compareCopy,
+  compareOperators,
+  mergeDifferences,
+  type ObjectFacts,
+  type OperatorUses,
+} from '@understudy/core/import';
 import { succeeds } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
-import { runStatements } from './catalog.ts';
+import { queryColumn, runStatements } from './catalog.ts';
+import { findOutdatedLexemes, readOperatorUses } from './changed-meanings.ts';
 import { readDatabaseFacts, readServerFacts } from './object-facts.ts';
+
+const MAJOR_SQL = "SELECT current_setting('server_version_num')::int / 10000";
 
 /** Can compare repeatedly, and reports each difference once. The methods throw the errors of withConnection. */
 export class CopyComparison {
@@ -40,10 +50,23 @@ export class CopyComparison {
       return facts;
     };
     const sourceFacts = await read(this.#source, sourceSignal);
-    return async () =>
-      (await read(this.#target, this.#signal)).flatMap((facts, i) =>
-        this.#selectNew(compareCopy(sourceFacts[i]!, facts)),
+    const readMajor = async (server: Endpoint) => Number(await queryColumn(server, MAJOR_SQL, sourceSignal));
+    const versions = { from: await readMajor(this.#source), to: await readMajor(this.#target), keepsFiles: false };
+    const operators = new Map<string, OperatorUses>();
+    for (const database of databases)
+      operators.set(database, await readOperatorUses({ ...this.#source, database }, sourceSignal));
+    return async () => {
+      const meanings: CopyDifference[] = [];
+      for (const [database, uses] of operators) {
+        const copy = { ...this.#target, database };
+        meanings.push(...compareOperators(uses, await readOperatorUses(copy, this.#signal)));
+        meanings.push(...(await findOutdatedLexemes(copy, versions, this.#signal)));
+      }
+      const others = (await read(this.#target, this.#signal)).flatMap((facts, i) =>
+        compareCopy(sourceFacts[i]!, facts),
       );
+      return this.#selectNew([...mergeDifferences(meanings), ...others]);
+    };
   }
 
   #selectNew(differences: readonly CopyDifference[]): readonly CopyDifference[] {

@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { delimiter, join } from 'node:path';
 import { Readable } from 'node:stream';
 import { PostgresError } from '@understudy/core/cluster';
-import { isAccessible, type OsAccount, postgresEnvironment, runCommand } from '@understudy/os';
+import { isAccessible, type OsAccount, postgresEnvironment, runCommand, spawnOptionsForAccount } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
 import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
@@ -89,14 +89,17 @@ const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 export class DumpProgramRunner {
   readonly #directory: string;
   readonly signal: AbortSignal | undefined;
+  readonly #account: OsAccount | null;
 
-  constructor(directory: string, signal: AbortSignal | undefined) {
+  /** Without an `account`, the programs run as this process's user. */
+  constructor(directory: string, signal: AbortSignal | undefined, account: OsAccount | null = null) {
+    this.#account = account;
     this.#directory = directory;
     this.signal = signal;
   }
 
   withSignal(signal: AbortSignal): DumpProgramRunner {
-    return new DumpProgramRunner(this.#directory, signal);
+    return new DumpProgramRunner(this.#directory, signal, this.#account);
   }
 
   /** Returns a dump as an SQL script. */
@@ -111,8 +114,14 @@ export class DumpProgramRunner {
     return Buffer.concat(chunks);
   }
 
-  async runScript(to: Endpoint, script: string | Buffer): Promise<void> {
-    const { output, exited } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
+  async runScript(to: Endpoint, script: string | Buffer, args: readonly string[] = []): Promise<void> {
+    const { output, exited } = this.#start(
+      'psql',
+      to,
+      RESTORE_SETTINGS,
+      [...PSQL_ARGS, ...args],
+      Readable.from([script]),
+    );
     output.resume();
     await exited;
   }
@@ -148,6 +157,7 @@ export class DumpProgramRunner {
       join(this.#directory, name),
       ['--no-password', '--dbname', formatConninfo(buildImportConninfo(endpoint, settings)), ...args],
       {
+        ...(this.#account && { ...spawnOptionsForAccount(this.#account), cwd: '/' }),
         env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
         signal: this.signal,
       },

@@ -30,6 +30,7 @@ import {
   restoreSubscriptionProgress,
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
+import { dumpSettingsOfAllRoles } from '../undumped-state.ts';
 import {
   CLIENT_SESSIONS_SQL,
   DATABASE_SETTINGS_SQL,
@@ -140,6 +141,9 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
   const { superuserRole } = context.spec.credentials;
   const rolesScript = await dumpRoles(programs, source, superuserRole);
   await programs.runScript(target, rolesScript);
+  await runStatements(target, await dumpSettingsOfAllRoles(source), signal).catch((error: Error) =>
+    onNote(`Warning: the settings of ALTER ROLE ALL are not copied (${error.message}). Set those that you need again`),
+  );
   if (!(await canReadRolePasswords(source))) {
     const logins = await queryColumn(target, 'SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL');
     if (logins.length > 0)

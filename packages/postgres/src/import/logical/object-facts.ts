@@ -172,6 +172,7 @@ const SERVER_SQL = `SELECT 'role ' || rolname AS object, to_json(ARRAY[${[
   UNION ALL SELECT 'database ' || datname, to_json(ARRAY(${privilegesSql("coalesce(datacl, acldefault('d', datdba))", 'datdba')})
       || ARRAY['${OBJECT_EXISTS}', ${ownerUnlessSuperuser('datdba')}, 'CONNECTION LIMIT ' || nullif(datconnlimit, -1), ${factIf('datistemplate', 'IS_TEMPLATE')}])
     FROM pg_database WHERE datname IN (${USER_DATABASES_SQL}) OR datname = 'template1'
+  UNION ALL SELECT 'replication origin ' || roname, '["${OBJECT_EXISTS}"]' FROM pg_replication_origin WHERE roname !~ '^pg_'
   UNION ALL SELECT 'tablespace ' || spcname, '["${OBJECT_EXISTS}"]' FROM pg_tablespace WHERE oid >= 16384
   UNION ALL SELECT CASE setrole WHEN 0 THEN coalesce('database ' || datname, 'all roles') ELSE 'role ' || pg_get_userbyid(setrole) END,
       json_build_array(concat('the setting ', lower(split_part(setting, '=', 1)), CASE WHEN setrole <> 0 THEN ' in ' || datname END))
@@ -185,7 +186,7 @@ const PARAMETERS_SQL = `SELECT 'parameter ' || parname AS object, to_json(ARRAY(
 export async function readServerFacts(endpoint: Endpoint, signal: AbortSignal): Promise<ObjectFacts> {
   const [row] = await runStatements(endpoint, ["SELECT to_regclass('pg_parameter_acl') AS parameters"], signal);
   const sql = `SELECT * FROM (${SERVER_SQL}) facts WHERE object !~ '^role (${MANAGED_ROLES_PATTERN})$'`;
-  return await readFacts(endpoint, row?.['parameters'] ? `${sql} UNION ALL ${PARAMETERS_SQL}` : sql, '', signal);
+  return await readFacts(endpoint, row?.['parameters'] ? `${sql} UNION ALL ${PARAMETERS_SQL}` : sql, undefined, signal);
 }
 
 /** Reads the objects of the endpoint's database. Throws the errors of withConnection. */
@@ -195,14 +196,22 @@ export function readDatabaseFacts(
   signal: AbortSignal,
 ): Promise<ObjectFacts> {
   const sql = includesLargeObjects ? `${OBJECTS_SQL} UNION ALL ${LARGE_OBJECTS_SQL}` : OBJECTS_SQL;
-  return readFacts(endpoint, sql, ` (database ${endpoint.database})`, signal);
+  return readFacts(endpoint, sql, endpoint.database, signal);
 }
 
-async function readFacts(endpoint: Endpoint, sql: string, suffix: string, signal: AbortSignal): Promise<ObjectFacts> {
+/** A newer version quotes more names, because it has more keywords. */
+export const formatObjectName = (identity: string, database: string | undefined): string =>
+  identity.replaceAll(/"([a-z_][a-z0-9_]*)"/g, '$1') + (database === undefined ? '' : ` (database ${database})`);
+
+async function readFacts(
+  endpoint: Endpoint,
+  sql: string,
+  database: string | undefined,
+  signal: AbortSignal,
+): Promise<ObjectFacts> {
   const factsByObject = new Map<string, readonly string[]>();
   for (const { object, facts } of await runStatements(endpoint, ['SET jit = off', sql], signal)) {
-    // A newer version quotes more names, because it has more keywords.
-    const name = object!.replaceAll(/"([a-z_][a-z0-9_]*)"/g, '$1') + suffix;
+    const name = formatObjectName(object!, database);
     const present = (JSON.parse(facts!) as (string | null)[]).filter(fact => fact !== null);
     if (present.length > 0) factsByObject.set(name, [...(factsByObject.get(name) ?? []), ...present]);
   }

@@ -1,10 +1,12 @@
 // The first step of a major upgrade, which each machine runs while the cluster serves clients. The primary's machine
-// also creates the new version's empty data directory, and checks that the data can be moved into it.
+// also creates the new version's empty data directory, checks that the data can be moved into it, and rehearses that.
 
+import { join } from 'node:path';
 import { type ClusterState, type MemberId, type PostgresSettings, withoutResets } from '@understudy/core/cluster';
 import { listFallbackCandidates } from '@understudy/core/failover';
+import { type CopyDifference, formatNameList } from '@understudy/core/import';
 import { isAccessible, makePrivateDirectory } from '@understudy/os';
-import { lstat, stat } from '@understudy/os/fs';
+import { lstat, stat, writeFile } from '@understudy/os/fs';
 import { type Credentials, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS, validateSettings } from '@understudy/postgres/config';
 import {
@@ -14,6 +16,7 @@ import {
   type PgUpgradeOptions,
   runPgUpgrade,
 } from '@understudy/postgres/datadir';
+import { rehearseUpgrade } from '@understudy/postgres/external';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
@@ -25,6 +28,7 @@ import { requireCompatibleInstallation } from '../import-checks.ts';
 import { findInstallationWithTools } from './binaries.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
+const MAX_PRINTED_DIFFERENCES = 10;
 
 export interface UpgradeCheckInputs {
   readonly paths: ClusterPaths;
@@ -93,7 +97,22 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
       `pg_upgrade cannot log in to the running primary as ${format.installUser}, so its own checks run only when clients already wait.`,
     );
   });
+  const differences = await rehearseUpgrade(primary, { ...conversion, signal }, format);
+  warnings.push(...(await recordDifferences(differences, join(paths.log, 'upgrade-differences.txt'))));
   return { installation, conversion, warnings };
+}
+
+/** Writes every difference to `file`, and returns a summary. */
+async function recordDifferences(differences: readonly CopyDifference[], file: string): Promise<readonly string[]> {
+  if (differences.length === 0) return [];
+  const lines = differences.flatMap(({ change, objects }) => objects.map(object => `${object}: ${change}\n`));
+  await writeFile(file, lines.join(''), { mode: 0o600 });
+  return [
+    `Warning: some objects differ after the upgrade (${lines.length} in all). ${file} on the primary's machine lists each of them.`,
+    ...differences
+      .slice(0, MAX_PRINTED_DIFFERENCES)
+      .map(({ change, objects }) => `Differs after the upgrade: ${formatNameList(objects)}: ${change}.`),
+  ];
 }
 
 /** Throws unless the member's data directory can be set aside. Returns warnings. */
@@ -123,10 +142,13 @@ export async function requireAcceptedSettings(
   if (rejection !== null) throw new Error(`PostgreSQL ${provider.version.major} rejects the settings: ${rejection}`);
 }
 
+/** A rehearsal cannot try these: they lie outside the data directory, or have positions that move until the pause. */
 const LEFT_BEHIND_SQL = `SELECT advice || ': ' || string_agg(name, ', ') AS blocker FROM (
     SELECT 'let the consumers of these logical slots finish, and drop the slots', slot_name
       FROM pg_replication_slots WHERE slot_type = 'logical'
     UNION SELECT 'drop these subscriptions, and create them again afterwards', subname FROM pg_subscription
+    UNION SELECT 'stop the users of these replication origins, note pg_replication_origin_status, drop the origins, and create and advance them again afterwards', roname
+      FROM pg_replication_origin WHERE roname !~ '^pg_'
     UNION SELECT 'move the data out of these tablespaces, and drop them', spcname
       FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')
   ) AS found (advice, name) GROUP BY advice`;

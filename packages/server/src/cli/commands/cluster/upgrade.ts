@@ -30,7 +30,7 @@ const EFFECTS = {
   'rollback-upgrade': 'undoes what was committed since the upgrade',
 };
 const PROGRESS: Partial<Record<MajorUpgradeStatus['step'], string>> = {
-  check: 'Checking…',
+  check: 'Checking and rehearsing…',
   convert: 'Converting the data. Clients wait…',
   upgraded: 'Starting the new version, gathering statistics and copying the replicas…',
   'rolled-back': 'Starting the old version…',
@@ -58,16 +58,33 @@ export async function run(context: CommandContext, options: UpgradeCommandOption
   if (isDryRun && (plan.refusal || !postgres)) return printPlan(context, options, plan);
   if (plan.refusal) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
   if (!isDryRun) for (const step of plan.steps) print(step);
+  const shownWarnings = new Set<string>();
+  const warn = (warning: string): void => {
+    // The warnings contain names that any role can choose.
+    if (postgres && !shownWarnings.has(warning)) context.terminal.err(`${warning.replace(/\p{Cc}/gu, ' ')}\n`);
+    shownWarnings.add(warning);
+  };
+  const perform = async (onlyChecks: boolean): Promise<MajorUpgradeStatus> => {
+    const body = {
+      to: Number(postgres),
+      provider,
+      binDir: binDir && resolve(context.cwd, binDir),
+      isDryRun: onlyChecks,
+    };
+    await client.performOperation('POST', `/${kind}`, postgres ? body : {}, REQUEST_TIMEOUT_MS);
+    return await awaitOutcome(client, print, warn);
+  };
   if (!isDryRun && !options.yes) {
     const what = '`understudy cluster upgrade`';
     if (options.json || context.confirm === null)
       throw new UnderstudyError('needs-yes', { what, effect: EFFECTS[kind], path: client.url });
+    const current = (await client.status()).majorUpgrade?.step;
+    // The operator decides with the warnings in view.
+    const check = postgres && !isCancellable(current) && current !== 'upgraded' ? await perform(true) : null;
+    if (check?.failure) throw new UnderstudyError('upgrade-refused', { why: check.failure.why });
     if (!(await context.confirm('Continue?'))) throw new UnderstudyError('not-confirmed', { what });
   }
-  const body = { to: Number(postgres), provider, binDir: binDir && resolve(context.cwd, binDir), isDryRun };
-  await client.performOperation('POST', `/${kind}`, postgres ? body : {}, REQUEST_TIMEOUT_MS);
-  const { step, from, to, failure, warnings } = await awaitOutcome(client, print);
-  if (postgres) for (const warning of warnings) context.terminal.err(`${warning}\n`);
+  const { step, from, to, failure } = await perform(isDryRun);
   const isUpgraded = step === 'upgraded' || step === 'confirmed';
   if (isDryRun && !failure) return printPlan(context, options, plan);
   if (isUpgraded === (rollback ?? false))
@@ -81,7 +98,11 @@ export async function run(context: CommandContext, options: UpgradeCommandOption
 }
 
 /** Waits until the cluster runs one version on all members that respond. Throws `upgrade-unfinished`. */
-async function awaitOutcome(client: ApiClient, print: (text: string) => void): Promise<MajorUpgradeStatus> {
+async function awaitOutcome(
+  client: ApiClient,
+  print: (text: string) => void,
+  warn: (warning: string) => void,
+): Promise<MajorUpgradeStatus> {
   const giveUp = (why: string): never => {
     throw new UnderstudyError('upgrade-unfinished', { why: why.replace(/\.$/, '') });
   };
@@ -93,6 +114,7 @@ async function awaitOutcome(client: ApiClient, print: (text: string) => void): P
       (await pollUntil(() => client.status().catch(() => null), retries)) ?? giveUp(`${client.url} does not answer`);
     const upgrade = status.majorUpgrade!;
     const { step, pending, failure } = upgrade;
+    for (const warning of upgrade.warnings) warn(warning);
     if (step !== shown && PROGRESS[step]) print(PROGRESS[step]);
     shown = step;
     // The machines limit these steps themselves.

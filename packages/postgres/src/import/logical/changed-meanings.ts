@@ -1,0 +1,97 @@
+// Finds the objects whose definitions are copied faithfully, and that give other answers all the same.
+
+import { type CopyDifference, haveSameStemmers, type OperatorUses } from '@understudy/core/import';
+import type { Endpoint } from '../../client/connection.ts';
+import { runStatements } from './catalog.ts';
+import { formatObjectName } from './object-facts.ts';
+
+/** The parsed expressions of users' objects. A view stands for its rule, and a column for its default. */
+const EXPRESSIONS_SQL = `SELECT * FROM (
+    SELECT CASE rulename WHEN '_RETURN' THEN 'pg_class'::regclass::oid ELSE tableoid END,
+      CASE rulename WHEN '_RETURN' THEN ev_class ELSE oid END, 0, concat(ev_qual, ev_action) FROM pg_rewrite
+    UNION ALL SELECT 'pg_class'::regclass, indexrelid, 0, concat(indexprs, indpred) FROM pg_index
+    UNION ALL SELECT 'pg_class'::regclass, partrelid, 0, partexprs::text FROM pg_partitioned_table
+    UNION ALL SELECT 'pg_class'::regclass, adrelid, adnum, adbin::text FROM pg_attrdef
+    UNION ALL SELECT tableoid, oid, 0, conbin::text FROM pg_constraint
+    UNION ALL SELECT tableoid, oid, 0, concat(polqual, polwithcheck) FROM pg_policy
+    UNION ALL SELECT tableoid, oid, 0, tgqual::text FROM pg_trigger
+    UNION ALL SELECT tableoid, oid, 0, concat(proargdefaults, to_jsonb(p) ->> 'prosqlbody') FROM pg_proc p
+  ) expressions (class, id, sub, tree) WHERE id >= 16384`;
+
+const OPERATORS_SQL = `SELECT type || ' ' || identity AS object, own, builtin FROM (
+    SELECT class, id, sub, count(*) FILTER (WHERE operator::int8 >= 16384) AS own,
+      count(*) FILTER (WHERE operator::int8 < 16384) AS builtin
+    FROM (${EXPRESSIONS_SQL}) e, regexp_matches(tree, ' :opnos? (?:[(]o )?([0-9 ]*[0-9])', 'g') found,
+      unnest(string_to_array(found[1], ' ')) operator
+    WHERE NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'e'))
+    GROUP BY 1, 2, 3) uses, pg_identify_object(class, id, sub) WHERE identity IS NOT NULL`;
+
+/** Throws the errors of withConnection. */
+export async function readOperatorUses(database: Endpoint, signal: AbortSignal): Promise<OperatorUses> {
+  const rows = await runStatements(database, ['SET jit = off', OPERATORS_SQL], signal);
+  return new Map(
+    rows.map(({ object, own, builtin }) => [
+      formatObjectName(object ?? '', database.database),
+      { own: Number(own), builtin: Number(builtin) },
+    ]),
+  );
+}
+
+/**
+ * Builds the condition that an expression may depend on a changed dictionary: it names one, computes its configuration,
+ * or gets its lexemes from a user's function. 3734 is regconfig, 3769 regdictionary, 3614 tsvector and 3615 tsquery.
+ */
+const mayStemSql = (
+  tree: string,
+  relation: string,
+): string => `(CASE WHEN ${tree}::text ~ 'type (3734|3769|361[45]) ' THEN
+    ${tree}::text ~ '(var|result)type 3734 |type 3769 |:funcid [0-9]{5,} :funcresulttype 361[45] '
+    OR EXISTS (SELECT FROM configurations WHERE strpos(pg_get_expr(${tree}, ${relation}), constant) > 0) END)`;
+
+/** With a locale provider other than libc, PostgreSQL 18 also changes how text search and pg_trgm fold case. */
+const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE folding (differs) AS (
+    SELECT ${reaches18} AND to_jsonb(d) ->> 'datlocprovider' <> 'c' FROM pg_database d WHERE datname = current_database()
+  ), configurations (constant) AS (
+    SELECT DISTINCT format('%L::regconfig', mapcfg::regconfig) FROM folding, pg_ts_config_map
+      JOIN pg_ts_dict d ON d.oid = mapdict JOIN pg_ts_template t ON t.oid = dicttemplate
+    WHERE tmplname IN ('snowball', 'thesaurus') OR differs
+  ), types (id) AS (
+    VALUES (3614::oid), (3615) UNION SELECT oid FROM pg_type, types WHERE id IN (typbasetype, typelem)
+  ) SELECT CASE WHEN relkind = 'm' THEN 'view' WHEN attgenerated = 's' THEN 'generated' ELSE 'column' END AS kind,
+      format('column %s.%I', c.oid::regclass, attname) AS object
+    FROM pg_class c JOIN pg_attribute ON attrelid = c.oid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+    WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence <> 't' AND NOT relispartition
+      AND CASE attgenerated WHEN '' THEN atttypid IN (TABLE types) WHEN 's' THEN ${mayStemSql('adbin', 'adrelid')} END
+  UNION ALL SELECT 'index', 'index ' || c.oid::regclass FROM folding, pg_index JOIN pg_class c ON c.oid = indexrelid
+    WHERE relpersistence <> 't' AND NOT relispartition
+      AND (${mayStemSql('indexprs', 'indrelid')} OR ${mayStemSql('indpred', 'indrelid')}
+        OR differs AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcname ~ '_trgm_ops$'))
+  ORDER BY 2`;
+
+const REPAIRS = {
+  column: 'compute the values again from their text, which REINDEX does not do',
+  generated: 'run UPDATE … SET c = c with a column c that the value is generated from',
+  view: 'run REFRESH MATERIALIZED VIEW',
+  index: 'run REINDEX INDEX CONCURRENTLY',
+};
+
+/**
+ * Names the objects that store lexemes which a search on the new version may not produce. A logical copy computes all
+ * but plain columns again. Throws the errors of withConnection.
+ */
+export async function findOutdatedLexemes(
+  database: Endpoint,
+  { from, to, keepsFiles }: { readonly from: number; readonly to: number; readonly keepsFiles: boolean },
+  signal: AbortSignal,
+): Promise<readonly CopyDifference[]> {
+  if (haveSameStemmers(from, to)) return [];
+  const rows = await runStatements(database, ['SET jit = off', buildTextSearchSql(from < 18 && to >= 18)], signal);
+  return Object.entries(keepsFiles ? REPAIRS : { column: REPAIRS.column })
+    .map(([kind, repair]) => ({
+      change: `a text search can miss old rows, because PostgreSQL ${to} stems or folds some words differently from ${from}. On the new version, ${repair}`,
+      objects: rows
+        .filter(row => row['kind'] === kind)
+        .map(row => formatObjectName(row['object'] ?? '', database.database)),
+    }))
+    .filter(({ objects }) => objects.length > 0);
+}
