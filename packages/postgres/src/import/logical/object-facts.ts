@@ -46,6 +46,10 @@ const CATALOGS: readonly Catalog[] = [
       factIf('relrowsecurity', 'row-level security'),
       factIf('relforcerowsecurity', 'forced row-level security'),
       "(SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(reloptions) o WHERE o ~ '^security_')",
+      // A restore puts inherited columns first, which changes the meaning of an INSERT without a column list.
+      `(SELECT 'the column order ' || string_agg(attname, ' ' ORDER BY attnum) FROM pg_attribute
+        WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND NOT relispartition
+          AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = pg_class.oid))`,
     ],
     // The indexes of constraints are compared as constraints.
     condition: "relkind <> 'c' AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = pg_class.oid)",
