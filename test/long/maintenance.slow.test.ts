@@ -40,12 +40,8 @@ test.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba', 'cc', 'as', 'ld'))(
             writeFileSync(path, `${text}binDir: ${installations.at(-1)!.binDirectory}\nlocale: en_US.UTF-8\n`);
           }
           plainFiles.set(address, [path, readFileSync(path, 'utf8')]);
-          appendFileSync(
-            path,
-            isMember
-              ? `backups: { to: ../../archive, keep: 90d }\nfailover: { hangTimeoutMs: 20000 }\n`
-              : 'proxy: { holdTimeoutMs: 200000 }\n',
-          );
+          if (isMember)
+            appendFileSync(path, 'backups: { to: ../../archive, keep: 90d }\nfailover: { hangTimeoutMs: 20000 }\n');
         }
       },
     );
@@ -70,6 +66,7 @@ test.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba', 'cc', 'as', 'ld'))(
     const admin = await connect();
     await operate('config', 'set', 'work_mem', '7MB');
     await operate('config', 'set', 'proxy.poolSize', '17');
+    await operate('config', 'set', 'proxy.holdTimeoutMs', '200000');
     // The last column paces the writer.
     await admin.query(`create extension amcheck; ${LEDGER_TABLE};
       alter table ledger add word text unique default md5(random()::text), add pause text default pg_sleep(0.05)::text`);

@@ -35,6 +35,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   timeoutsByName: 'other=1',
   extensionFunctions: 'other/f=read',
   provider: 'system',
+  'tls.mode': 'require',
 };
 
 /** Returns a valid value that is not the default. */
@@ -67,6 +68,7 @@ const PROBES: Partial<Record<SettingKey, () => Promise<unknown>>> = {
   durability: async () => expect((await cluster.status()).durability.protected).toBe(false),
   acks: async () => expect((await cluster.status()).durability.acks).toBe(2),
   consistency: async () => expect(await query('show understudy.consistency')).toBe('session'),
+  'tls.mode': () => expect(query('select 1')).rejects.toMatchObject({ code: '28000' }),
   'routing.maxLagMs': async () => expect(await query('show understudy.max_lag_ms')).toBe('1001'),
   'proxy.queryTimeoutMs': () => expect(query('select pg_sleep(600)')).rejects.toMatchObject({ code: '57014' }),
 };
@@ -134,6 +136,15 @@ test('`config set` outlasts a restart and a file that disagrees, which `status` 
   );
   expectSuccess(await cluster.command('config', 'unset', 'consistency'));
   expect(await query('show understudy.consistency')).toBe('session');
+});
+
+test("`config set` does not turn off the TLS that a router's client certificates need", async () => {
+  await change('tls.mode', 'on');
+  writeFileSync(file(), stringify({ tls: { clientCa: join(cluster.data, 'tls', 'ca.crt') } }));
+  await until('the file is read', async () => (await read('tls.clientCa')).source === 'file');
+  await expect(change('tls.mode', 'off')).rejects.toThrow('tls.clientCa');
+  rmSync(file());
+  await change('tls.mode', null);
 });
 
 test("`config set` passes on a router's problem with its settings", async () => {

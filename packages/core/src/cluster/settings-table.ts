@@ -273,7 +273,7 @@ export const SETTINGS_TABLE = {
   'tls.mode': {
     type: ['off', 'auto', 'on', 'require'],
     default: 'auto',
-    scope: 'router',
+    scope: 'routers',
     description:
       'Whether the router offers TLS. auto: if it has a certificate, or accepts connections from other machines; require: clients without TLS are rejected.',
   },

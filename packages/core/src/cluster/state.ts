@@ -222,7 +222,7 @@ export interface SharedSettings {
   readonly version: number;
   /** The values of `config set`, which take precedence. */
   readonly values: Readonly<Record<string, string>>;
-  /** The values that were taken from configuration files. They outlast those files. */
+  /** The values that were taken from the members' configuration files. They outlast those files. */
   readonly adopted?: Readonly<Record<string, string>> | undefined;
 }
 

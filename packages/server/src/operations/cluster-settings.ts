@@ -28,7 +28,9 @@ import {
   checkAgainstCluster,
   checkDurabilityChange,
   findSettingKey,
+  getSharedValues,
   isDurabilityApplied,
+  listTlsModeConflicts,
   rejectMisspelledSetting,
   suggestSetting,
   withSharedChanges,
@@ -81,7 +83,7 @@ export class ClusterSettingsController implements SettingsController {
       };
     });
     const { postgres, settings } = this.#context.state;
-    const cluster = withoutResets({ ...postgres?.values, ...settings?.adopted, ...settings?.values });
+    const cluster = withoutResets({ ...postgres?.values, ...getSharedValues(settings) });
     return { cluster, members: await Promise.all(members), processes: this.#own.processSettings() };
   }
 
@@ -120,6 +122,7 @@ export class ClusterSettingsController implements SettingsController {
       const limits = this.#runningMembers.flatMap(({ limits }) => limits?.running['max_connections'] ?? []);
       const settings = withSharedSettings(configuredSettings(), next.settings);
       checkAgainstCluster(Object.keys(withoutResets(changes)), settings, next, Math.min(...limits));
+      if (changes['tls.mode']) requireUsableTlsMode(settings.tls.mode, processSettings());
       requireFeatures(next.requiredFeatures ?? [], software());
       if (changesDurability) checkDurabilityChange(state.durability, next, running());
       return next;
@@ -185,7 +188,7 @@ export class ClusterSettingsController implements SettingsController {
     const { state } = this.#context;
     if (values['max_connections'] !== undefined) {
       const settings = withSharedSettings(this.#own.configuredSettings(), state.settings);
-      const keys = Object.keys({ ...state.settings?.adopted, ...state.settings?.values });
+      const keys = Object.keys(getSharedValues(state.settings));
       checkAgainstCluster(
         keys.filter(key => key === 'proxy.maxServerConnections'),
         settings,
@@ -216,6 +219,16 @@ export class ClusterSettingsController implements SettingsController {
     return await withConnection(this.#urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, use).catch(
       () => null,
     );
+  }
+}
+
+/** Throws `bad-setting` if a running router cannot use the mode. */
+function requireUsableTlsMode(mode: string, processes: SettingsResponse['processes']): void {
+  for (const [name, { role, values }] of Object.entries(processes)) {
+    const key = listTlsModeConflicts(mode).find(each => (values[each]?.value ?? 'null') !== 'null');
+    if (key === undefined || role === 'members') continue;
+    const why = `tls.mode cannot be ${mode} while ${role === 'all' ? 'the router' : name} has ${key}`;
+    throw new UnderstudyError('bad-setting', { why });
   }
 }
 

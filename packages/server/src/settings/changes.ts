@@ -15,11 +15,26 @@ import {
 } from '@understudy/core/cluster';
 import type { ProcessSetting, ProcessSettings } from '../api/types.ts';
 import type { SourcedSettings } from './load.ts';
-import { listNamedPolicy, POLICY_KEYS } from './policy.ts';
-import { toDurabilityKeys, withSharedSettings } from './shared.ts';
+import { listNamedPolicy } from './policy.ts';
+import { listTlsModeConflicts, POLICY_KEYS, toDurabilityKeys, withSharedSettings } from './shared.ts';
 
 /** These values may hold a password, and reports pass through etcd. */
 const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres', 'accessRules']);
+
+/** A client's guarantees depend on these, so `status` names the proxies that differ in one. */
+const COMPARED_PROXY_KEYS: readonly SettingKey[] = [
+  'consistency',
+  'routing.roleConsistency',
+  'routing.databaseConsistency',
+  'routing.denyFunctions',
+  'tls.mode',
+  'tls.cert',
+  'tls.clientCa',
+  'tls.clientCert',
+];
+
+const findTlsModeConflict = (settings: Settings): SettingKey | undefined =>
+  listTlsModeConflicts(settings.tls.mode).find(key => getSetting(settings, key) !== null);
 
 const differs = (key: string, a: object, b: object): boolean =>
   !isDeepStrictEqual(getSetting(a, key), getSetting(b, key));
@@ -35,7 +50,10 @@ export function resolveSettings(started: Settings, current: Settings, state: Clu
     reloaded.map(key => [key, getSetting(current, key)]),
   );
   const { failover } = started;
-  return { ...withSharedSettings(local, state?.settings), failover, ...(state && toDurabilityKeys(state.durability)) };
+  const shared = withSharedSettings(local, state?.settings);
+  // Without TLS, the router would no longer ask for client certificates.
+  const { tls } = shared.tls.mode === 'off' && findTlsModeConflict(shared) ? local : shared;
+  return { ...shared, tls, failover, ...(state && toDurabilityKeys(state.durability)) };
 }
 
 export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'problem'> {
@@ -48,9 +66,15 @@ export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'p
 }
 
 export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSettings {
-  const { role, problem, started, current, state, actual = {} } = inputs;
+  const { role, started, current, state, actual = {} } = inputs;
   const inForce = resolveSettings(started.settings, current.settings, state);
   const wanted = withSharedSettings(current.settings, state?.settings);
+  const conflict = role !== 'members' && findTlsModeConflict(wanted);
+  const problem =
+    inputs.problem ??
+    (conflict
+      ? `${conflict} cannot be used with the cluster's tls.mode ${wanted.tls.mode}. Remove it, or run \`understudy config unset tls.mode\`.`
+      : null);
   const values: Record<string, ProcessSetting> = {};
   for (const key of SETTING_KEYS) {
     const format = (value: unknown): string =>
@@ -63,13 +87,12 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     }
     const { applies, isShared } = getSettingScope(key);
     const ownSource = (applies === 'at-once' ? current : started).sources.get(key) ?? 'default';
-    const isFromFiles = key in (state?.settings?.adopted ?? {});
+    const isFromFiles = POLICY_KEYS.includes(key) && key in (state?.settings?.adopted ?? {});
     const isOfCluster = applies === 'by-command' || isFromFiles;
     const source = key in (state?.settings?.values ?? {}) ? 'config set' : isOfCluster ? 'cluster' : ownSource;
     const awaitsRestart = applies === 'after-restart' && differs(key, inForce, wanted);
     // An operator who removes a line expects the default, but the cluster keeps the value.
-    // Stale reads would go unnoticed, so the consistency is reported even after a restart.
-    const mayBeRemoved = isFromFiles && (started.sources.has(key) || key === 'consistency');
+    const mayBeRemoved = isFromFiles && started.sources.has(key);
     const isConfigured = !isShared || current.sources.has(key) || mayBeRemoved;
     const disagrees = awaitsRestart || (isConfigured && differs(key, inForce, current.settings));
     if (source !== 'default' || disagrees || key in actual || differs(key, inForce, DEFAULT_SETTINGS))
@@ -89,17 +112,33 @@ export function findProcessSetting({ role, values }: ProcessSettings, key: Setti
   return values[key] ?? { value: formatSettingValue(SETTINGS[key].default), source: 'default' };
 }
 
-/** Says what is configured but not in force, and how to apply it. Returns undefined if there is nothing. */
+/** Says what is configured but not in force, how to apply it, and where proxies differ. Undefined if nothing. */
 export function describeUnappliedSettings(processes: Readonly<Record<string, ProcessSettings>>): string | undefined {
   const namesByText = new Map<string, string[]>();
-  for (const [name, report] of Object.entries(processes).sort(([a], [b]) => a.localeCompare(b)))
+  const sorted = Object.entries(processes).sort(([a], [b]) => a.localeCompare(b));
+  for (const [name, report] of sorted)
     for (const text of listUnapplied(report, Object.values(processes)))
       namesByText.set(text, [...(namesByText.get(text) ?? []), name]);
   const hasSeveral = Object.keys(processes).length > 1;
-  return (
-    [...namesByText].map(([text, names]) => (hasSeveral ? `On ${names.join(', ')}: ${text}` : text)).join(' ') ||
-    undefined
-  );
+  const texts = [...namesByText].map(([text, names]) => (hasSeveral ? `On ${names.join(', ')}: ${text}` : text));
+  return [...texts, ...describeProxyDifferences(sorted)].join(' ') || undefined;
+}
+
+function describeProxyDifferences(processes: readonly (readonly [string, ProcessSettings])[]): readonly string[] {
+  const proxies = processes.filter(([, { role }]) => role === 'routers');
+  const differences = COMPARED_PROXY_KEYS.flatMap(key => {
+    const namesByValue = new Map<string, string[]>();
+    for (const [name, report] of proxies) {
+      const { value } = findProcessSetting(report, key)!;
+      // Each machine may have its own path.
+      const text = !value || value === 'null' ? 'not set' : SETTINGS[key].type === 'path' ? 'set' : value;
+      namesByValue.set(text, [...(namesByValue.get(text) ?? []), name]);
+    }
+    const groups = [...namesByValue].map(([text, names]) => `${text} on ${names.join(', ')}`);
+    return groups.length > 1 ? `${key} (${groups.join('; ')})` : [];
+  });
+  if (differences.length === 0) return [];
+  return [`The proxies differ in ${differences.join(', ')}. Unless that is intended, correct their files.`];
 }
 
 function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[]): readonly string[] {

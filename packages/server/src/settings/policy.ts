@@ -1,28 +1,12 @@
-// Takes the settings that must agree from the machines' files into the cluster state. The cluster then keeps its policy
-// when a machine is replaced, and one outdated file cannot change it.
+// Takes the settings that must agree from the members' files into the cluster state. The cluster then keeps its policy
+// when a machine is replaced, and one outdated file cannot change it. A proxy's file applies to that proxy alone.
 
 import { isDeepStrictEqual } from 'node:util';
-import {
-  type ClusterState,
-  formatSettingValue,
-  getSetting,
-  getSettingScope,
-  SETTING_KEYS,
-  SETTINGS,
-  type SettingKey,
-} from '@understudy/core/cluster';
+import { type ClusterState, formatSettingValue, getSetting, SETTINGS } from '@understudy/core/cluster';
 import { parseSetting } from '@understudy/core/schemas';
 import type { ProcessSettings } from '../api/types.ts';
 import type { SourcedSettings } from './load.ts';
-import { MAX_VALUE_LENGTH, withSharedSettings } from './shared.ts';
-
-/** These describe the network around a proxy, which may differ from one site to the next. */
-const SITE_KEYS: ReadonlySet<SettingKey> = new Set(['proxy.peers', 'proxy.trustedProxies']);
-
-/** The durability is missing, because it has a place of its own in the state. */
-export const POLICY_KEYS: readonly SettingKey[] = SETTING_KEYS.filter(
-  key => getSettingScope(key).isShared && SETTINGS[key].scope !== 'cluster' && !SITE_KEYS.has(key),
-);
+import { MAX_VALUE_LENGTH, POLICY_KEYS, withSharedSettings } from './shared.ts';
 
 export type NamedPolicy = Pick<ProcessSettings, 'role' | 'named'>;
 
@@ -38,8 +22,8 @@ export function listNamedPolicy(role: ProcessSettings['role'], { settings, sourc
 }
 
 /**
- * Returns the state with the values that the files agree on, or the same object. A value is taken if every member, or
- * for a router's setting every proxy, names it. The first value of a member's setting needs only one member.
+ * Returns the state with the values that the files agree on, or the same object. A value is taken if every member names
+ * it. The first value of a setting needs only one member.
  *
  * @param processes By name. The name `all` stands for every member.
  */
@@ -47,13 +31,12 @@ export function withAgreedPolicy(state: ClusterState, processes: Readonly<Record
   const { version = 0, values = {}, adopted: before = {} } = state.settings ?? {};
   const adopted = { ...before };
   for (const key of POLICY_KEYS) {
-    const isForRouters = SETTINGS[key].scope === 'routers';
-    const texts = (isForRouters ? (state.proxies ?? []) : Object.keys(state.members)).map(name => {
+    const texts = Object.keys(state.members).map(name => {
       const process = processes[name] ?? processes['all'];
       // A proxy is not trusted, and may report under any name.
-      return (process?.role === 'routers') === isForRouters ? process?.named[key] : undefined;
+      return process?.role === 'routers' ? undefined : process?.named[key];
     });
-    const [text, ...others] = isForRouters || key in before ? texts : texts.filter(each => each !== undefined);
+    const [text, ...others] = key in before ? texts : texts.filter(each => each !== undefined);
     if (text === undefined || text === before[key] || others.some(other => other !== text)) continue;
     if (text.length <= MAX_VALUE_LENGTH && parseSetting(key, text).problem === undefined) adopted[key] = text;
   }

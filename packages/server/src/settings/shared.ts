@@ -29,6 +29,21 @@ import { durabilityFromSettings } from '../cluster-dir/members.ts';
 /** Each write of the cluster state carries these values. */
 export const MAX_VALUE_LENGTH = 4000;
 
+/** The settings that the cluster takes from the members' files. The durability has a place of its own in the state. */
+export const POLICY_KEYS: readonly SettingKey[] = SETTING_KEYS.filter(key =>
+  ['members', 'clusterStart'].includes(SETTINGS[key].scope),
+);
+
+/** Returns the cluster's values by key. Those that an earlier release took from the proxies' files do not count. */
+export function getSharedValues(shared: ClusterState['settings']): Readonly<Record<string, string>> {
+  const adopted = Object.entries(shared?.adopted ?? {}).filter(([key]) => POLICY_KEYS.includes(key as SettingKey));
+  return { ...Object.fromEntries(adopted), ...shared?.values };
+}
+
+/** Returns the settings that a router cannot combine with this `tls.mode`. A Unix socket has no TLS. */
+export const listTlsModeConflicts = (mode: string | undefined): readonly SettingKey[] =>
+  mode === 'off' ? ['tls.cert', 'tls.clientCa'] : mode === 'require' ? ['socketDir'] : [];
+
 function refuse(why: string): never {
   throw new UnderstudyError('bad-setting', { why });
 }
@@ -70,7 +85,7 @@ export const toDurabilityKeys = ({
 
 /** Overrides the settings with the stored ones. A name or value that only a newer release knows is left out. */
 export function withSharedSettings(settings: Settings, shared: ClusterState['settings']): Settings {
-  const stored = { ...shared?.adopted, ...shared?.values };
+  const stored = getSharedValues(shared);
   const values = Object.entries(stored).flatMap(([key, text]) => {
     const value = Object.hasOwn(SETTINGS, key) ? parseSetting(key as SettingKey, text).value : undefined;
     return value === undefined ? [] : [[key, value] as const];

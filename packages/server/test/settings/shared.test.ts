@@ -79,17 +79,35 @@ test("a file that disagrees with the cluster's policy is reported", () => {
   );
 });
 
-test("the proxies' settings are kept once all agree, and a proxy cannot set the members'", () => {
-  const state = { ...STATE, proxies: ['p1', 'p2'] };
-  const [p1, p2] = [report('routers', { consistency: 'session' }), report('routers', {})];
-  expect(withAgreedPolicy(state, { p1, p2, n1: report('routers', { 'backups.keep': '1h' }) })).toBe(state);
-  expect(describeUnappliedSettings({ p1, p2 })).toContain('another value of consistency');
-  expect(withAgreedPolicy(state, { p1, p2: p1 }).settings?.adopted).toEqual({ consistency: 'session' });
+test("G4: a proxy's file changes nothing for the cluster, even while no other proxy runs", () => {
+  const state = { ...STATE, proxies: ['p1'] };
+  const p1 = report('routers', { consistency: 'eventual' });
+  expect(withAgreedPolicy(state, { p1, n1: report('routers', { 'backups.keep': '1h' }) })).toBe(state);
 });
 
-test('a weaker consistency that the cluster keeps is reported by a proxy that starts without it', () => {
-  const state = withAgreedPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
-  expect(describeUnappliedSettings({ p1: report('routers', {}, state) })).toContain('the cluster has eventual');
+test("G4: a router's setting that an earlier release took from the files is ignored", () => {
+  const settings = { version: 1, values: {}, adopted: { consistency: 'eventual', 'backups.keep': '90d' } };
+  expect(report('routers', {}, { ...STATE, settings }).values).toEqual({});
+  expect(withSharedSettings(DEFAULT_SETTINGS, settings).backups.keep).toBe('90d');
+});
+
+test.each([
+  [{ consistency: 'eventual' }, {}, 'consistency (eventual on p1; strong on p2, p3)'],
+  [{}, { 'tls.mode': 'require' }, 'tls.mode (auto on p1; require on p2, p3)'],
+  [{}, { 'tls.clientCa': '/ca' }, 'tls.clientCa (not set on p1; set on p2, p3)'],
+  [{ 'tls.cert': '/a', 'proxy.poolSize': 9 }, { 'tls.cert': '/b' }, undefined],
+])('proxies with %j and %j differ in %s', (first, others, text) => {
+  const [p1, p2] = [report('routers', first), report('routers', others)];
+  expect(describeUnappliedSettings({ n1: keep(), p3: p2, p1, p2 })).toEqual(text && expect.stringContaining(text));
+});
+
+test.each([
+  ['require', {}, 'require', null],
+  ['require', { socketDir: '/run' }, 'require', 'socketDir'],
+  ['off', { 'tls.clientCa': '/ca' }, 'auto', 'tls.clientCa'],
+])('G19: `config set tls.mode %s` and a file with %j give %s', (mode, file, inForce, conflict) => {
+  const { values, problem } = report('routers', file, withSharedChanges(STATE, { 'tls.mode': mode }, DEFAULT_SETTINGS));
+  expect([values['tls.mode']?.value, problem]).toEqual([inForce, conflict && expect.stringContaining(conflict)]);
 });
 
 test('a value that cannot work in this cluster is refused', () => {
@@ -114,10 +132,9 @@ test.each([
 });
 
 test('G19: the removal of a line whose value the cluster keeps is reported', () => {
-  const state = withAgreedPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
-  const settings = { ...DEFAULT_SETTINGS, consistency: 'eventual' } as const;
-  const started = { settings, sources: new Map([['consistency', 'file'] as const]) };
+  const settings = withSettings(DEFAULT_SETTINGS, [['backups.keep', '90d']]);
+  const started = { settings, sources: new Map([['backups.keep', 'file'] as const]) };
   const current = { settings: DEFAULT_SETTINGS, sources: new Map() };
-  const p1 = reportProcessSettings({ role: 'routers', started, current, state, problem: null });
-  expect(describeUnappliedSettings({ p1 })).toContain('the cluster has eventual');
+  const n1 = reportProcessSettings({ role: 'members', started, current, state: KEPT, problem: null });
+  expect(describeUnappliedSettings({ n1 })).toContain('the cluster has 90d');
 });
