@@ -6,6 +6,7 @@ export { affectsResults, readCurrentSettings } from './config/current-settings.t
 export { planFileRepairs } from './config/file-repairs.ts';
 export { findMissingLibraries } from './config/libraries.ts';
 export { withManagedHbaRules } from './config/managed-hba.ts';
+export { readMemberConfiguration, removeSavedConfiguration, saveConfiguration } from './config/member-configuration.ts';
 export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';
 export { parseAccessRules } from './config/parse-access-rules.ts';
 export { computeRecoverySettings, readDefaultHotStandbyLimits } from './config/recovery-settings.ts';

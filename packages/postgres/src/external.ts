@@ -26,6 +26,10 @@ export {
   type ServerInspection,
   type ServerInspectionOptions,
 } from './inspection/compare-server.ts';
-export { probeInstallation } from './inspection/installation-support.ts';
+export {
+  findUnsupportedSettings,
+  probeInstallation,
+  type UnsupportedSetting,
+} from './inspection/installation-support.ts';
 export { inspectServerContents } from './inspection/server-contents.ts';
 export { readServerWideSettings } from './inspection/server-settings.ts';

@@ -4,6 +4,7 @@ import { dirname } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { exists, makePrivateDirectory, syncDirectory, syncTree } from '@understudy/os';
 import { rename, rm } from '@understudy/os/fs';
+import { applySavedConfiguration, removeSavedConfiguration } from '../config/member-configuration.ts';
 import { ISOLATED_REPLICATION_SETTINGS } from '../config/settings.ts';
 import { buildManagedConfigInputs, writeManagedSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -43,12 +44,14 @@ export async function installStagingDirectory(
   signal?: AbortSignal,
 ): Promise<void> {
   const staging = stagingDirectoryPath(paths);
+  await applySavedConfiguration(account, paths, staging);
   await syncTree(staging);
   signal?.throwIfAborted();
   await moveWalToSavedLocation(account, paths, staging);
   await rename(staging, paths.dataDirectory);
   await syncDirectory(dirname(paths.dataDirectory));
   await removeSavedWalLocation(paths);
+  await removeSavedConfiguration(paths);
 }
 
 /** Writes the settings files for an isolated server, which has no upstream and cannot confirm commits to clients. */

@@ -12,9 +12,10 @@ import {
   spawnOptionsForAccount,
   writeFileAtomically,
 } from '@understudy/os';
-import { copyFile, mkdtemp, readdir, rm } from '@understudy/os/fs';
+import { mkdtemp, rm } from '@understudy/os/fs';
 import { type Endpoint } from '../client/connection.ts';
 import { formatSessionOptions } from '../client/conninfo.ts';
+import { copyMemberConfiguration } from '../config/member-configuration.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { reservePromotionTimeline } from '../formats/timeline-files.ts';
@@ -65,10 +66,7 @@ export async function initializeUpgradeTarget(
 export async function copyConfigurationToTarget(target: ServerSpec, oldDataDirectory: string): Promise<void> {
   const { account, provider } = target;
   const { dataDirectory } = target.paths;
-  for (const name of (await readdir(oldDataDirectory)).filter(file => /\.(conf|crt|key|pem|crl)$/.test(file))) {
-    await copyFile(join(oldDataDirectory, name), join(dataDirectory, name));
-    await chownToAccount(account, join(dataDirectory, name));
-  }
+  await copyMemberConfiguration(account, oldDataDirectory, dataDirectory);
   await writeIsolatedServerSettings(target, dataDirectory);
   const args = ['-C', 'port', '-D', dataDirectory];
   const { exitCode, stderr } = await runCommand(account, provider.postgres, args, { timeoutMs: INITDB_TIMEOUT_MS });

@@ -45,6 +45,8 @@ const unique = <T>(items: readonly T[]): readonly T[] => [
   ...new Map(items.map(item => [JSON.stringify(item), item])).values(),
 ];
 
+const LIBRARY_DIRECTORY_QUESTION: Question = { query: "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'" };
+
 type CollationName = Pick<UsedCollation, 'provider' | 'locale'>;
 
 const toCollationQuestion = ({ provider, locale }: CollationName): Question => ({
@@ -86,7 +88,7 @@ export async function probeInstallation(
     ),
     [
       [
-        { query: "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'" },
+        LIBRARY_DIRECTORY_QUESTION,
         { query: "SELECT current_setting('dynamic_library_path')" },
         { query: "SELECT string_agg(name, '/') FROM pg_available_extensions" },
         { query: `SELECT string_agg(name, '/') FROM (${AUTOMATIC_COLUMN_OPTIONS_SQL}) AS options` },
@@ -131,6 +133,51 @@ export async function probeInstallation(
     }),
     rejectedSettings: await findRejectedSettings(installation, settings),
   };
+}
+
+/** A setting with which an installation would not start. */
+export interface UnsupportedSetting {
+  readonly name: string;
+  readonly value: string;
+  /** The installed part of a list of libraries. Null for any other setting. */
+  readonly replacement: string | null;
+  /** A clause that names the setting. */
+  readonly reason: string;
+}
+
+/** Returns the settings whose name, value or preloaded library the installation lacks. Throws `initdb-failed`. */
+export async function findUnsupportedSettings(
+  installation: Installation,
+  settings: PostgresSettings,
+): Promise<readonly UnsupportedSetting[]> {
+  const entries = Object.entries(settings).map(([name, value]) => ({ name, value }));
+  const isValid = (await validateSettings(installation.provider, installation.account, settings)) === null;
+  const rejected = isValid ? [] : await findRejectedSettings(installation, entries);
+  const unsupported: UnsupportedSetting[] = rejected.map(each => ({ ...each, replacement: null }));
+  if (listPreloadedLibraries(entries).length === 0) return unsupported;
+  const directory = await findLibraryDirectory(installation);
+  const isInstalled = (library: string): boolean =>
+    listLibraryFiles(library, directory, settings['dynamic_library_path'] ?? '$libdir').some(existsSync);
+  for (const { name, value } of entries) {
+    const libraries = listPreloadedLibraries([{ name, value }]);
+    if (libraries.every(isInstalled)) continue;
+    const reason = `${libraries.filter(each => !isInstalled(each)).join(', ')} in ${name} is not installed`;
+    unsupported.push({ name, value, replacement: libraries.filter(isInstalled).join(), reason });
+  }
+  return unsupported;
+}
+
+/** PKGLIBDIR by program. Not every installation has the program pg_config, and a temporary cluster takes a second. */
+const libraryDirectories = new Map<string, string>();
+
+async function findLibraryDirectory(installation: Installation): Promise<string> {
+  const { postgres } = installation.provider;
+  if (!libraryDirectories.has(postgres)) {
+    const answer = (await askTemporaryCluster(installation, {}, [[LIBRARY_DIRECTORY_QUESTION]]))[0]![0]!;
+    if (answer.error !== undefined) throw new PostgresError('binaries-unusable', answer.error);
+    libraryDirectories.set(postgres, answer.value ?? '');
+  }
+  return libraryDirectories.get(postgres)!;
 }
 
 async function findRejectedSettings(

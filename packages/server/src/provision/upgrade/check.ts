@@ -26,6 +26,7 @@ import { type ClusterPaths, memberDirectory, upgradePaths } from '../../cluster-
 import type { FoundInstallation, PostgresInstallation } from '../binaries.ts';
 import { requireCompatibleInstallation } from '../import-checks.ts';
 import { findInstallationWithTools } from './binaries.ts';
+import { requireSupportedConfiguration } from './settings.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
 const MAX_PRINTED_DIFFERENCES = 10;
@@ -75,6 +76,7 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
   // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
   const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
   warnings.push(...(await requireCompatibleInstallation(primary, options, () => undefined, Error)));
+  for (const id of ids) await requireSupportedConfiguration(installation, paths, id);
   if (!hasPrimary) return { installation, conversion: null, warnings };
 
   const { staging } = upgradePaths(directory);

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import type { MajorUpgrade } from '@understudy/core/cluster';
 import { isAccessible, nullIfMissing, type OsAccount, syncDirectory } from '@understudy/os';
 import { lstat, rename, rm } from '@understudy/os/fs';
+import { removeSavedConfiguration, saveConfiguration } from '@understudy/postgres/config';
 import { saveWalLocation, transferWalLocation } from '@understudy/postgres/datadir';
 import { memberPaths, readControlFile, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
@@ -77,6 +78,8 @@ async function replaceData(
   await stop();
   if (!(await isAccessible(directory))) return;
   await remove(stagingDirectoryPath(paths));
+  if (await isAccessible(replacement)) await removeSavedConfiguration(paths);
+  else if (isOutdated) await saveConfiguration(account, paths);
   if (isOutdated) await rename(paths.dataDirectory, keepAt);
   await transferWalLocation(account, { ...paths, dataDirectory: keepAt }, paths, replacement);
   if (await isAccessible(replacement)) await rename(replacement, paths.dataDirectory);
