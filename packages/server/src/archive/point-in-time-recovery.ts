@@ -35,7 +35,12 @@ import { runSingleUser } from '@understudy/postgres/instance';
 import type { Archive } from './archive.ts';
 import { REPLAY_WINDOW_BYTES, replayWithRestartpoints, TARGET_NOT_REACHED } from './bounded-replay.ts';
 import { formatWalGapError } from './recovery-plan.ts';
-import { configureRestoredData, openEveryDatabase, type RestorePurpose } from './restored-data.ts';
+import {
+  configureRestoredData,
+  openEveryDatabase,
+  type RestorePurpose,
+  removeUnsupportedSettings,
+} from './restored-data.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { UnusableBackupError, unpackBackup } from './unpack-backup.ts';
 import { RecoveryWalFeeder } from './wal-feeder.ts';
@@ -74,6 +79,8 @@ export interface RecoveryStopPoint {
   readonly stoppedBefore: TransactionRecord | null;
   /** The databases that cannot be opened, because DROP DATABASE had already begun on them. */
   readonly invalidDatabases: readonly string[];
+  /** Why settings of the original, which runs another major version, were left out, as clauses. */
+  readonly omittedSettings: readonly string[];
   /** The base backup that the data came from. */
   readonly backupId: string;
   /** Why newer backups were passed over, as clauses without a final period. */
@@ -82,7 +89,7 @@ export interface RecoveryStopPoint {
   readonly clockStep: ClockStep | null;
 }
 
-type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 'invalidDatabases'>;
+type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 'invalidDatabases' | 'omittedSettings'>;
 
 /**
  * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
@@ -161,6 +168,7 @@ async function restoreFromSource(
     // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
     await configureRestoredData(spec, tempPath, purpose);
+    const omittedSettings = await removeUnsupportedSettings(spec, tempPath, purpose);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new RecoveryWalFeeder(archive, segments, paths.memberDirectory, account);
     const settings = [
@@ -220,7 +228,7 @@ async function restoreFromSource(
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
     // PostgreSQL takes an invalid record in the last segment for the end of the WAL.
     if (isReplayedToEnd) await checkArchivedRecords(archive, lsn, segments, signal);
-    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), invalidDatabases };
+    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), invalidDatabases, omittedSettings };
   };
   return await createDataDirectoryAtomically(spec, populateDirectory, signal);
 }

@@ -6,12 +6,16 @@ import { readIfExists, writeFileAtomically } from '@understudy/os';
 import {
   computeRecoverySettings,
   copySettingsFiles,
+  parseAutoConf,
+  readMemberConfiguration,
   removeSettingLines,
   renderDefaultsConf,
   type ServerSpec,
+  withAutoConfChanges,
   withoutAccessBlock,
 } from '@understudy/postgres/config';
 import { writeIsolatedServerSettings } from '@understudy/postgres/datadir';
+import { findUnsupportedSettings } from '@understudy/postgres/external';
 import { runSingleUser } from '@understudy/postgres/instance';
 
 /**
@@ -85,6 +89,31 @@ export async function configureRestoredData(
     'postgresql.auto.conf',
     `${removeSettingLines(autoConf, new Set(Object.keys(overrides)))}\n${lines.join('')}`,
   );
+}
+
+/**
+ * Removes from a fork's files what only the original's major version supports, and returns the reasons as clauses.
+ * Within one version nothing is removed, because the data may need a library that is missing here.
+ */
+export async function removeUnsupportedSettings(
+  spec: ServerSpec,
+  directory: string,
+  purpose: RestorePurpose,
+): Promise<readonly string[]> {
+  if (purpose.kind !== 'fork') return [];
+  const originalMajor = Number(await readIfExists(join(purpose.originalDirectory, 'PG_VERSION')));
+  if (!originalMajor || originalMajor === spec.provider.version.major) return [];
+  const { dynamic_library_path = '$libdir' } = (await readMemberConfiguration(directory)).settings;
+  const reasons = new Set<string>();
+  for (const name of ['postgresql.conf', 'user.conf', 'postgresql.auto.conf']) {
+    const text = await readIfExists(join(directory, name));
+    const settings = parseAutoConf(removeSettingLines(text, new Set(['include', 'include_if_exists', 'include_dir'])));
+    const unsupported = await findUnsupportedSettings(spec, { ...settings, dynamic_library_path });
+    const changes = Object.fromEntries(unsupported.map(each => [each.name, each.replacement]));
+    await writeFileAtomically(spec.account, join(directory, name), withAutoConfChanges(text, changes));
+    for (const { reason } of unsupported) reasons.add(reason);
+  }
+  return [...reasons];
 }
 
 /**

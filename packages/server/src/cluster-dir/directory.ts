@@ -12,6 +12,7 @@ import {
   isAccessible,
 } from '@understudy/os';
 import { chmod, mkdir, readdir, readFile } from '@understudy/os/fs';
+import type { UnsupportedSetting } from '@understudy/postgres/external';
 import * as z from 'zod';
 import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
@@ -34,6 +35,8 @@ export interface MarkerFileContent {
   readonly httpPort: number;
   /** The binaries of the other major versions that this machine has run, before an upgrade or its rollback. */
   readonly formerBinaries?: readonly RecordedBinaries[] | undefined;
+  /** The entries of `postgres:` that are left out, because the data was restored from before a major upgrade. */
+  readonly omittedSettings?: readonly UnsupportedSetting[] | undefined;
 }
 
 export type RecordedBinaries = Pick<MarkerFileContent, 'provider' | 'binDir' | 'major'>;
@@ -49,6 +52,9 @@ const schema: z.ZodType<MarkerFileContent> = z.strictObject({
   createdAtMs: z.number(),
   ...binariesShape,
   formerBinaries: z.array(z.strictObject(binariesShape)).optional(),
+  omittedSettings: z
+    .array(z.object({ name: z.string(), value: z.string(), replacement: z.string().nullable(), reason: z.string() }))
+    .optional(),
   port: z.number().int(),
   httpPort: z.number().int(),
 });

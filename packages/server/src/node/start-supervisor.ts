@@ -6,6 +6,7 @@ import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
+import { withoutUnsupportedSettings } from '../provision/upgrade/settings.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
@@ -30,9 +31,9 @@ export async function startSupervisor(
   version: string,
   options: PrepareClusterOptions,
 ): Promise<Supervisor> {
-  const { settings, sources, configPath } = loadedSettings;
-  const sourcePassword = await readStandbySourcePassword(settings);
+  const sourcePassword = await readStandbySourcePassword(loadedSettings.settings);
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
+  const { settings, sources, configPath } = withoutUnsupportedSettings(loadedSettings, cluster.omittedSettings);
   const { paths, isNewCluster, recoveryOutcome } = cluster;
   const events = new EventLog(paths.events);
   events.append(

@@ -34,7 +34,8 @@ import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
-import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { withoutUnsupportedSettings } from '../provision/upgrade/settings.ts';
 import { describeUnappliedSettings, reportProcessSettings, resolveSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import { listNamedPolicy, withAgreedPolicy, withClusterTimings } from '../settings/policy.ts';
@@ -71,7 +72,7 @@ const WAIT_REPORT_INTERVAL_MS = 5000;
 const SWAP_RETRY_MS = 5000;
 
 /** The parts of a cluster that run on this machine, and their resources. */
-export interface SupervisorOptions extends UpgradeMachine {
+export interface SupervisorOptions extends UpgradeMachine, Partial<Pick<PreparedCluster, 'omittedSettings'>> {
   readonly configPath: string | null;
   readonly version: string;
   readonly ports: { readonly router: number; readonly http: number };
@@ -336,7 +337,8 @@ export class Supervisor {
    * Applies those settings of the router and the servers that can change without a restart, and reports the result as
    * events. No client is disconnected.
    */
-  async reload(readSettings: () => Promise<SourcedSettings>, cause: ReloadCause): Promise<void> {
+  async reload(readFiles: () => Promise<SourcedSettings>, cause: ReloadCause): Promise<void> {
+    const readSettings = async () => withoutUnsupportedSettings(await readFiles(), this.#options.omittedSettings);
     await this.#postgresReloader.reload(async () => {
       this.#configured = await readSettings();
       return this.#configured.settings;

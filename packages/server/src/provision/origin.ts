@@ -69,6 +69,8 @@ export type ResolvedDataOrigin =
       readonly purpose: RestorePurpose;
       /** The major version of PostgreSQL that wrote the base backup. */
       readonly major: number | null;
+      /** True if a major upgrade, or its rollback, came after the target. */
+      readonly precedesUpgrade: boolean;
       /** The name of the superuser in the base backup, unless it is the default. */
       readonly superuserRole: string | undefined;
     };
@@ -82,7 +84,8 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
     const atMs = target.kind === 'time' ? target.atMs : undefined;
-    const archive = await Archive.openIfExists(await openArchiveStorage(from), atMs);
+    const storage = await openArchiveStorage(from);
+    const archive = await Archive.openIfExists(storage, atMs);
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
     const result = await planRecoveryWaitingForWal(archive, target, origin.backupId);
@@ -105,6 +108,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
       plan,
       purpose,
       major: backup ? Number.parseInt(backup.serverVersion, 10) : null,
+      precedesUpgrade: (await Archive.openIfExists(storage))?.owner.systemId !== archive.owner.systemId,
       superuserRole: backup?.superuserRole,
     };
   });
@@ -281,12 +285,14 @@ export function describeTransaction({ xid, atMs, microseconds }: TransactionReco
 /** Returns what the user must know before relying on the restored data, as sentences without the final period. */
 export function listRestoreWarnings({
   invalidDatabases,
+  omittedSettings,
   backupFailures,
   backupId,
   clockStep,
   lsn,
 }: RecoveryStopPoint): readonly string[] {
   const warnings = invalidDatabases.map(describeInvalidDatabase);
+  if (omittedSettings.length > 0) warnings.push(describeOmittedSettings(omittedSettings));
   if (backupFailures.length > 0)
     warnings.push(`THE OLDER BASE BACKUP ${backupId} WAS USED, because ${backupFailures.join('; ')}`);
   if (clockStep !== null)
@@ -295,6 +301,9 @@ export function listRestoreWarnings({
     );
   return warnings;
 }
+
+export const describeOmittedSettings = (reasons: readonly string[]): string =>
+  `settings that this version of PostgreSQL lacks are left out (${reasons.join('; ')})`;
 
 function describeInvalidDatabase(name: string): string {
   return `DATABASE ${name} CANNOT BE OPENED, because DROP DATABASE had already begun on it: choose an earlier moment if you need it`;

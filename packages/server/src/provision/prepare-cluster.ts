@@ -7,6 +7,7 @@ import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
 import { existsSync, readdirSync, readFileSync, rmSync } from '@understudy/os/fs';
 import { DEFAULT_SETTINGS, hasLocale, type ServerSpec, validateSettings } from '@understudy/postgres/config';
+import { findUnsupportedSettings, type UnsupportedSetting } from '@understudy/postgres/external';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
@@ -56,6 +57,7 @@ import { abandonImport, findResumableCopy, releaseImportSlots } from './import-c
 import { createInitialDatabase, listInitFiles, wantsInitialDatabase } from './initial-database.ts';
 import {
   type DataOrigin,
+  describeOmittedSettings,
   formatDataOrigin,
   type ResolvedDataOrigin,
   resolveDataOrigin,
@@ -68,6 +70,7 @@ import {
   requireUsableStandbySource,
   resolveStandbySpec,
 } from './standby-source.ts';
+import { withoutUnsupportedSettings } from './upgrade/settings.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
@@ -79,6 +82,8 @@ export interface PreparedCluster {
   readonly account: OsAccount | null;
   readonly ports: { readonly router: number; readonly http: number };
   readonly isNewCluster: boolean;
+  /** The entries of `postgres:` that were written for another major version, and must not reach the servers. */
+  readonly omittedSettings: readonly UnsupportedSetting[];
   /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
   readonly recoveryOutcome: RecoveryStopPoint | null;
 }
@@ -116,13 +121,23 @@ export async function prepareNewOrExistingCluster(
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
   const resumesCopy = server !== null && (await findResumableCopy(paths)) !== null;
   let resolvedOrigin = inspectedOrigin;
+  let omittedSettings = isNew ? [] : (content.marker.omittedSettings ?? []);
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress, async candidate => {
-    await requireValidPostgresSettings(candidate, loadedSettings.settings, loadedSettings.configPath);
+    // A fork reads the same understudy.yaml as its original.
+    if (inspectedOrigin?.kind === 'archive' && inspectedOrigin.precedesUpgrade)
+      omittedSettings = await findUnsupportedSettings(candidate, effectiveSettings.postgres);
+    const { settings } = withoutUnsupportedSettings(loadedSettings, omittedSettings);
+    await requireValidPostgresSettings(candidate, settings, loadedSettings.configPath);
     if (inspectedOrigin?.kind !== 'server') return;
     const importOptions = { ...options, followsSource: inspectedOrigin.followsSource, resumesCopy };
     const importPlan = await planImport(inspectedOrigin.server, candidate, effectiveSettings.postgres, importOptions);
     resolvedOrigin = { ...inspectedOrigin, importPlan };
   });
+  const reasons = omittedSettings
+    .filter(each => effectiveSettings.postgres[each.name] === each.value)
+    .map(each => each.reason);
+  if (reasons.length > 0)
+    options.progress({ kind: 'step', step: 'install', state: 'warning', message: describeOmittedSettings(reasons) });
   const { version } = installation.provider;
   // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
   if (await hasClusterData(paths)) await requireMatchingMajorVersion(paths, version.major, version.text);
@@ -154,8 +169,12 @@ export async function prepareNewOrExistingCluster(
       paths,
       lock,
       ...installation,
+      omittedSettings,
       ...(await createOrResumeCluster(
-        { ...loadedSettings, settings: effectiveSettings },
+        withoutUnsupportedSettings(
+          { ...loadedSettings, settings: effectiveSettings, omittedSettings },
+          omittedSettings,
+        ),
         paths,
         installation,
         resolvedOrigin,
@@ -188,13 +207,13 @@ function isInitializedHere(settings: Settings, origin: object | null): boolean {
 }
 
 async function createOrResumeCluster(
-  loadedSettings: LoadedSettings,
+  loadedSettings: LoadedSettings & Pick<PreparedCluster, 'omittedSettings'>,
   paths: ClusterPaths,
   installation: FoundInstallation,
   origin: ResolvedDataOrigin | null,
   { progress, signal }: PrepareClusterOptions,
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
-  const { settings } = loadedSettings;
+  const { settings, omittedSettings } = loadedSettings;
   const { provider, account } = installation;
   const content = await inspectClusterDirectory(paths);
   const directoryMarker = content.kind === 'ours' ? content.marker : null;
@@ -230,6 +249,7 @@ async function createOrResumeCluster(
     createdAtMs: directoryMarker?.createdAtMs ?? Date.now(),
     ...describeBinariesForMarker(installation),
     formerBinaries: directoryMarker?.formerBinaries,
+    ...(omittedSettings.length > 0 && { omittedSettings }),
     port: ports.router,
     httpPort: ports.http,
   });

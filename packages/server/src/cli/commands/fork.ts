@@ -1,7 +1,7 @@
 // `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate
 // cluster.
 
-import { resolve } from 'node:path';
+import { join, resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { existsSync, readdirSync } from '@understudy/os/fs';
@@ -83,12 +83,17 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   }
 }
 
-/** Returns the options of `up` that select the cluster's own binaries, unless the backup has another version. */
+/** Returns the options of `up` that select the binaries with which the cluster ran the backup's version. */
 async function buildBinaryArgs(paths: ClusterPaths, backupMajor: number | null): Promise<readonly string[]> {
   const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
-  const { provider, major, binDir } = content.marker;
-  if (backupMajor !== null && backupMajor !== major) return ['--provider', 'auto', '--postgres', String(backupMajor)];
+  const { marker } = content;
+  const former = (marker.formerBinaries ?? []).filter(
+    each => !each.binDir || existsSync(join(each.binDir, 'postgres')),
+  );
+  const recorded = [marker, ...former].find(each => each.major === (backupMajor ?? marker.major));
+  if (!recorded) return ['--provider', 'auto', '--postgres', String(backupMajor)];
+  const { provider, major, binDir } = recorded;
   return ['--provider', provider, '--postgres', String(major), ...(binDir === undefined ? [] : ['--bin-dir', binDir])];
 }
 

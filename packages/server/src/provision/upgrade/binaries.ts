@@ -56,5 +56,5 @@ export async function recordInstallation(paths: ClusterPaths, installation: Foun
   const { provider, binDir, major, formerBinaries = [], ...rest } = await readMarker(paths.marker);
   const next = describeBinariesForMarker(installation);
   const former = [{ provider, binDir, major }, ...formerBinaries].filter(each => each.major !== next.major);
-  await writeDirectoryMarker(paths, { ...rest, ...next, formerBinaries: former });
+  await writeDirectoryMarker(paths, { ...rest, ...next, formerBinaries: former, omittedSettings: undefined });
 }
