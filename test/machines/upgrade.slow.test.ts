@@ -1,6 +1,6 @@
 // Machines are lost during a major upgrade. test/long/maintenance.slow.test.ts has the upgrade that succeeds.
 
-import { existsSync } from 'node:fs';
+import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -74,5 +74,21 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba'))('a major upgrade'
       '17',
       '17',
     ]);
+  });
+
+  test("a rollback is refused for another machine's settings before any server stops", async () => {
+    const { primary, other } = await findRoles();
+    await machines.whenStatus('the end of the last step', status => !status.majorUpgrade?.pending.length);
+    expectSuccess(await machines.command(other, ...UPGRADE));
+    const listPids = async () => (await machines.whenHealthy()).members.map(({ postmasterPid }) => postmasterPid);
+    const pids = await listPids();
+    const file = join(machines.network.directory, 'data', primary, 'members', primary, 'data', 'user.conf');
+    writeFileSync(file, 'io_workers = 4\n');
+    for (const flag of ['--dry-run', '--yes'])
+      expect(await machines.command(other, 'cluster', 'upgrade', '--rollback', flag)).toMatchObject({
+        code: 6,
+        stderr: expect.stringMatching(new RegExp(`on ${primary}.*io_workers`, 's')),
+      });
+    expect(await listPids()).toEqual(pids);
   });
 });

@@ -291,6 +291,11 @@ export const ERROR_CATALOG = {
     action: 'Nothing was changed.',
     exit: 'refused',
   },
+  'rollback-refused': {
+    message: 'The upgrade cannot be rolled back: {why}.',
+    action: 'No server was stopped. Remove the cause, such as a setting with `understudy config unset`, and try again.',
+    exit: 'refused',
+  },
   'upgrade-failed': {
     message: 'The major upgrade failed: {why}.',
     action: 'The cluster keeps its version and all its data. Remove the cause, then run the command again.',

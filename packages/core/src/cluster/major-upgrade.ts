@@ -39,6 +39,16 @@ export interface UpgradeOptions {
   readonly isDryRun?: boolean | undefined;
 }
 
+/** The machines' answers to the latest question whether they could roll back. */
+export interface RollbackCheck {
+  /** Increases with each question. */
+  readonly sequence: number;
+  readonly answered: readonly MemberId[];
+  readonly withOldData: readonly MemberId[];
+  /** Why one of the machines could not run the old version, as a clause. */
+  readonly problem?: string | undefined;
+}
+
 /** Stays in the state after the last step, because absent and new machines learn the cluster's version from it. */
 export interface MajorUpgrade extends UpgradeOptions {
   readonly step: UpgradeStep;
@@ -48,6 +58,7 @@ export interface MajorUpgrade extends UpgradeOptions {
   readonly done: readonly MemberId[];
   /** In a rollback, the members that cannot be promoted with the old version. */
   readonly declined?: readonly MemberId[] | undefined;
+  readonly rollbackCheck?: RollbackCheck | undefined;
   readonly from: number;
   /** The term whose primary has its data converted. */
   readonly fromTerm: number;

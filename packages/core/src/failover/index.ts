@@ -34,6 +34,7 @@ export * from './operations/major-upgrade.ts';
 export * from './operations/move.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';
+export * from './operations/rollback-check.ts';
 export * from './operations/rolling-restart.ts';
 export * from './operations/settings-rollback.ts';
 export { chooseInitialSyncQuorum, countMembersFlushedTo } from './replication/cohort.ts';

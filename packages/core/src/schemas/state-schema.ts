@@ -184,6 +184,14 @@ const schema = z.looseObject({
       sequence: z.number().int(),
       done: z.array(memberId),
       declined: z.array(memberId).optional(),
+      rollbackCheck: z
+        .looseObject({
+          sequence: z.number().int(),
+          answered: z.array(memberId),
+          withOldData: z.array(memberId),
+          problem: z.string().optional(),
+        })
+        .optional(),
       from: z.number().int(),
       to: z.number().int(),
       provider: z.enum(['auto', 'system', 'conda']).optional(),

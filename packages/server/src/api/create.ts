@@ -161,8 +161,11 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
     c.json({ terms: facade.state().history.map(record => ({ ...record, timing: computeFailoverTiming(record) })) }),
   );
   app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
-  // The dry run of a demotion sends the replication password to a server that the request names.
-  app.get('/plan', (c, next) => (c.req.query('kind') === 'demote' ? requireToken(facade)(c, next) : next()));
+  // The dry run of a demotion sends the replication password to a server that the request names. That of a rollback
+  // writes to the cluster state.
+  app.get('/plan', (c, next) =>
+    ['demote', 'rollback-upgrade'].includes(c.req.query('kind') ?? '') ? requireToken(facade)(c, next) : next(),
+  );
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
     // When planning to move a member, do not require that member to exist. A repeated request may name a member that

@@ -494,4 +494,6 @@ export interface OperationResult {
 export interface MajorUpgradeStatus extends Pick<MajorUpgrade, 'step' | 'from' | 'to' | 'warnings' | 'failure'> {
   /** The members that have not completed the step. */
   readonly pending: readonly string[];
+  /** The members that keep the old data for a rollback. */
+  readonly fallbacks?: readonly string[] | undefined;
 }

@@ -4,6 +4,7 @@
 import { join } from 'node:path';
 import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings, UnsavedEvent } from '@understudy/core/cluster';
 import {
+  answerRollbackCheck,
   clearUpgradeFailure,
   commitRollback,
   commitUpgrade,
@@ -40,13 +41,13 @@ import {
 } from '../provision/upgrade/check.ts';
 import {
   discardConvertedData,
-  holdsSystem,
   removeLinkedData,
   removeOldData,
   switchToNewData,
   switchToOldData,
   type UpgradedMember,
 } from '../provision/upgrade/directories.ts';
+import { checkRollback } from '../provision/upgrade/rollback-check.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
@@ -99,6 +100,7 @@ export class MajorUpgradeRunner {
   readonly #held = new Set<MemberId>();
   #current: { readonly key: string; readonly ended: AbortController } | null = null;
   #checked: CheckedUpgrade | null = null;
+  #rollbackCheckKey: string | null = null;
   #drainedId: string | null = null;
   #heartbeat: NodeJS.Timeout | undefined;
   #isStopped = false;
@@ -119,11 +121,15 @@ export class MajorUpgradeRunner {
     const primary = rule?.primary;
     const local = Object.keys(members).filter(id => (this.#machine.localMember ?? id) === id);
     const key = `${upgrade.sequence} ${local}`;
-    if (key === this.#current?.key) return;
-    this.#current?.ended.abort();
-    this.#current = { key, ended: new AbortController() };
+    const isNewStep = key !== this.#current?.key;
+    if (isNewStep) {
+      this.#current?.ended.abort();
+      this.#current = { key, ended: new AbortController() };
+    }
     const ids = local.toSorted((a, b) => Number(b === primary) - Number(a === primary));
-    const step = { upgrade, primary, ids, signal: this.#current.ended.signal };
+    const step = { upgrade, primary, ids, signal: this.#current!.ended.signal };
+    void this.#answerRollbackCheck(step, key);
+    if (!isNewStep) return;
     for (const id of ids)
       if (!isCancellable(upgrade.step) || (upgrade.step === 'convert' && id === primary)) this.#held.add(id);
     if (isCancellable(upgrade.step) || upgrade.step === 'roll-back') void this.#supervise(step);
@@ -366,6 +372,21 @@ export class MajorUpgradeRunner {
     return [...warnings, `Some extensions have newer versions. ${location} on ${primary} updates them.`];
   }
 
+  /** Runs beside the step's own work, which may be waiting for a lost primary. Never rejects. */
+  async #answerRollbackCheck(step: Step, stepKey: string): Promise<void> {
+    const { ids, upgrade } = step;
+    if (!upgrade.rollbackCheck) return;
+    const { sequence, answered } = upgrade.rollbackCheck;
+    const key = `${stepKey} ${sequence}`;
+    if (key === this.#rollbackCheckKey || ids.every(id => answered.includes(id))) return;
+    this.#rollbackCheckKey = key;
+    const answer = await checkRollback(this.#machine.paths, this.#state, ids, this.#controls.operatorSettings()).then(
+      withOldData => ({ withOldData }),
+      (error: unknown) => ({ withOldData: [], problem: this.#describe(error) }),
+    );
+    await this.#update(step, state => answerRollbackCheck(state, { sequence, answered: ids, ...answer }));
+  }
+
   async #rollBack(step: Step): Promise<void> {
     const { ids, signal } = step;
     const leaseExpiresAtMs = monotonicMs() + 2 * this.#machine.settings.failover.leaseMs;
@@ -380,14 +401,9 @@ export class MajorUpgradeRunner {
 
   /** Returns a member on this machine that can be promoted with its old data. Throws if there is none. */
   async #findFallback({ ids, upgrade }: Step): Promise<MemberId> {
-    const installation = await findFormerInstallation(this.#machine.paths, upgrade.from);
-    await requireAcceptedSettings(installation, this.#state, this.#controls.operatorSettings());
-    for (const id of ids.filter(each => upgrade.fallbacks.includes(each))) {
-      const { directory } = this.#member(id);
-      // A member that was down during the upgrade has not set its data aside.
-      for (const data of [upgradePaths(directory).previous, join(directory, 'data')])
-        if (await holdsSystem(data, upgrade.oldSystemId)) return id;
-    }
+    const withOldData = await checkRollback(this.#machine.paths, this.#state, ids, this.#controls.operatorSettings());
+    const fallback = withOldData.find(id => upgrade.fallbacks.includes(id));
+    if (fallback !== undefined) return fallback;
     throw new Error(`the data of PostgreSQL ${upgrade.from} is gone`);
   }
 }

@@ -61,6 +61,7 @@ import {
   removeReplica,
   type SetDataAside,
 } from './replica-operations.ts';
+import { requirePossibleRollback } from './rollback-check.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import {
   checkDemotion,
@@ -320,6 +321,7 @@ export class OperationRunner implements ClusterFacade {
     if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
     const plan = await context.checkWithCurrentReports(request);
     await requireNoArchivedLoss(context, request);
+    if (request.kind === 'rollback-upgrade') await requirePossibleRollback(context);
     return plan;
   }
 

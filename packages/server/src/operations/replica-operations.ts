@@ -7,7 +7,7 @@ import {
   type Settings,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { reassignCascadingReplicas } from '@understudy/core/failover';
+import { reassignCascadingReplicas, withoutRollbackMember } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluster-dir/members.ts';
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext } from './context.ts';
@@ -108,7 +108,7 @@ export async function removeReplica(
       [id]: { ...state.members[id]!, lifecycle: 'leaving' },
     };
     return {
-      ...state,
+      ...withoutRollbackMember(state, id),
       members: successor === null ? members : reassignCascadingReplicas(members, { from: id, to: successor }),
     };
   }, `An operator asked to remove ${id}.`);

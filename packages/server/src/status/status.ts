@@ -35,6 +35,7 @@ import {
   listAlarmAdvice,
   listPendingMembers,
   listPendingRestart,
+  listRollbackMembers,
   shouldBeSyncStandby,
   toMajorVersion,
 } from '@understudy/core/failover';
@@ -609,5 +610,13 @@ export function unreachableAfterMs({ failover }: Settings): number {
 
 function describeUpgrade(state: StatusInputs['state']): StatusDocument['majorUpgrade'] {
   const { step, from, to, warnings, failure } = state.upgrade!;
-  return { step, from, to, warnings, failure, pending: listPendingMembers(state) };
+  return {
+    step,
+    from,
+    to,
+    warnings,
+    failure,
+    pending: listPendingMembers(state),
+    fallbacks: listRollbackMembers(state),
+  };
 }

@@ -5,6 +5,7 @@ import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '..
 import { isElectionInProgress } from '../model/view-queries.ts';
 import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
+import { listRollbackMembers } from '../operations/rollback-check.ts';
 import { type OperationInputs, type OperationPlan, type OperationRequest, requireMember } from './operation.ts';
 import { planSwitchover } from './primary-checks.ts';
 
@@ -49,8 +50,14 @@ export function planRemoveReplica(inputs: OperationInputs, id: MemberId): Operat
     steps: [
       `${id} gets no more reads, and is no longer a synchronous standby. Then it is stopped, and its data is deleted.`,
       ...describeWritesWithout(inputs, id),
+      ...describeRollbackWithout(inputs, id),
     ],
   };
+}
+
+function describeRollbackWithout({ state }: OperationInputs, id: MemberId): readonly string[] {
+  if (listRollbackMembers(state).join() !== id) return [];
+  return [`A ROLLBACK BECOMES IMPOSSIBLE: ${id} has the last data of PostgreSQL ${state.upgrade!.from}.`];
 }
 
 /** Warns if too few replicas acknowledge commits while the member `id` does not. */
@@ -113,6 +120,7 @@ export function planMove(inputs: OperationInputs, { from, to }: MemberMoveReques
       `The command waits until ${to} has joined, has a copy of all data, and is a synchronous standby.`,
       ...(isPrimary ? [`${to} becomes the primary; ${from} follows it.`] : []),
       `${from} is stopped, its data is deleted, and its service ends.`,
+      ...describeRollbackWithout(inputs, from),
       ...(downstream.length > 0 ? [`${downstream.join(', ')} streams from ${to} instead of ${from}.`] : []),
     ],
   };

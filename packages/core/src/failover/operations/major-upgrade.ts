@@ -46,7 +46,10 @@ export const listFallbackCandidates = ({ members, rule }: ClusterState): readonl
 
 function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<MajorUpgrade> = {}): ClusterState {
   const sequence = (state.upgrade?.sequence ?? 0) + 1;
-  return { ...state, upgrade: { ...state.upgrade!, failure: undefined, ...changes, step, sequence, done: [] } };
+  return {
+    ...state,
+    upgrade: { ...state.upgrade!, failure: undefined, rollbackCheck: undefined, ...changes, step, sequence, done: [] },
+  };
 }
 
 /** Records a failure. The cluster keeps the version that it has. A final step stays, and the machines retry it. */
@@ -115,7 +118,7 @@ export function requestUpgradeStep(
     return beginStep(state, 'confirmed');
   }
   if (!upgrade.fallbacks.some(id => state.members[id]))
-    refuse(`the old data was removed with ${upgrade.fallbacks.join(', ')}`);
+    refuse('the old data was removed with the members that kept it');
   return beginStep(state, 'roll-back', { declined: [] });
 }
 

@@ -11,16 +11,21 @@ import {
 } from '../../../src/cluster/index.ts';
 import { decideElectionIfPrimaryFailed } from '../../../src/failover/election/triggers.ts';
 import {
+  answerRollbackCheck,
+  beginRollbackCheck,
   commitRollback,
   commitUpgrade,
   completeUpgradeStep,
   declineRollback,
   failUpgradeStep,
   findConflictWithPersistedState,
+  findRollbackObstacle,
+  listRollbackMembers,
   type MajorUpgradeRequest,
   ROLLBACK_TIMEOUT_MS,
   requestUpgradeStep,
   superviseUpgrade,
+  withoutRollbackMember,
 } from '../../../src/failover/index.ts';
 import { describeUpgradeRequest } from '../../../src/failover/operations/major-upgrade.ts';
 import { buildTopology, findOperationRequiringDrain } from '../../../src/routing/index.ts';
@@ -184,4 +189,35 @@ it('a dry run keeps the system identifiers of the previous upgrade, with which o
   const confirmed = completeUpgradeStep(request(completeUpgradeStep(upgraded, ALL), { kind: 'confirm-upgrade' }), ALL);
   const { upgrade } = completeUpgradeStep(request(confirmed, { ...UPGRADE, to: 19, isDryRun: true }), ALL);
   expect(upgrade).toMatchObject({ oldSystemId: initial.systemId, newSystemId: '99' });
+});
+
+it.each([
+  [1, ALL, ['n3'], ALL, null],
+  [1, ['n2', 'n3'], ['n2'], ['n2', 'n3'], null],
+  [0, ['n2'], ['n2'], ['n2'], null],
+  [1, ['n2'], ['n2'], ['n2'], 'n1, n3 did not answer in time'],
+  [1, ['n1', 'n2'], ['n2'], ALL, 'n3 did not answer in time'],
+  [1, ['n1', 'n2'], [], ['n1', 'n2'], 'n3 did not answer in time'],
+  [1, ALL, ['n1'], ALL, 'the data of PostgreSQL 17 is gone'],
+])(
+  'with acks %d, answers of %j, old data on %j and %j live, the obstacle is: %s',
+  (acks, answered, withOldData, live, why) => {
+    const asked = beginRollbackCheck({
+      ...upgraded,
+      rule: { ...upgraded.rule!, acks, cohort: acks ? ['n2', 'n3'] : [] },
+    });
+    const state = answerRollbackCheck(asked, { sequence: 1, answered, withOldData });
+    expect(findRollbackObstacle(state, live)?.why ?? null).toBe(why);
+  },
+);
+
+it("refuses a rollback for one machine's problem, unless that answers an earlier check", () => {
+  const asked = beginRollbackCheck(upgraded);
+  const answer = { sequence: 1, answered: ['n3'], withOldData: [], problem: 'no programs' };
+  expect(findRollbackObstacle(answerRollbackCheck(asked, answer), ALL)).toEqual({ why: 'no programs', isFinal: true });
+  expect(findRollbackObstacle(answerRollbackCheck(beginRollbackCheck(asked), answer), ALL)?.isFinal).toBe(false);
+});
+
+it('expects no old data on a new member with the name of a removed one', () => {
+  expect(listRollbackMembers(withoutRollbackMember(upgraded, 'n3'))).toEqual(['n2']);
 });

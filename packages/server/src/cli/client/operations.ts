@@ -81,6 +81,7 @@ export function buildMoveMemberOperation({ from, to }: { readonly from: string; 
     progressText: `Waiting for ${to} to replace ${from}`,
     timeoutMs: LONG_TIMEOUT_MS,
     confirmationPrompt: `${to} will replace ${from}. Then ${from} and its data are removed. Continue?`,
+    removedMember: from,
     planQuery: { kind: 'move', member: from, to },
   };
 }
@@ -174,6 +175,7 @@ export function buildRemoveReplicaOperation({ id }: { readonly id: string }): Cl
     path: `/replicas/${encodeURIComponent(id)}`,
     progressText: `Removing ${id}`,
     confirmationPrompt: `${id} and its data will be removed. Continue?`,
+    removedMember: id,
     planQuery: { kind: 'remove-replica', member: id },
   };
 }

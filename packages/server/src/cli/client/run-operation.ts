@@ -21,6 +21,8 @@ export interface CliOperation {
   readonly timeoutMs?: number;
   /** The question that an interactive user must confirm first; null for a harmless operation. */
   readonly confirmationPrompt: string | null;
+  /** The member whose directory the operation deletes. */
+  readonly removedMember?: string;
   /**
    * The query parameters of GET /plan. The plan is fetched for --dry-run, and for the warnings before a change of
    * primary.
@@ -70,6 +72,8 @@ export async function runOperation(
     ? await client.plan(operation.planQuery)
     : {};
   if (!options.json) for (const warning of losses) terminal.err(`${warning}\n`);
+  if (operation.removedMember !== undefined && !(await client.plan(operation.planQuery)).refusal)
+    await warnOfLastOldData(context, options, client, { command, member: operation.removedMember });
   if (operation.confirmationPrompt !== null)
     await requireConfirmation(context, options, `\`understudy ${command}\``, operation.confirmationPrompt);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
@@ -87,6 +91,25 @@ async function printCopies({ terminal }: CommandContext, client: ApiClient): Pro
   const status = await client.status().catch(() => null);
   for (const { id, copied, replaying, detail } of status?.members ?? [])
     if (copied || replaying) terminal.err(`${id}: ${detail}\n`);
+}
+
+/**
+ * Warns, ahead of the command's question, if the member has the last data from before an unconfirmed major upgrade.
+ * Throws `needs-yes` if that question cannot be asked.
+ */
+export async function warnOfLastOldData(
+  context: CommandContext,
+  options: OperationCliOptions,
+  client: ApiClient,
+  { command, member }: { readonly command: string; readonly member: string },
+): Promise<void> {
+  const { majorUpgrade } = await client.status();
+  if (majorUpgrade?.fallbacks?.join() !== member) return;
+  const what = `\`understudy ${command}\``;
+  const effect = `makes a rollback of the upgrade impossible: ${member} has the last data of PostgreSQL ${majorUpgrade.from}`;
+  if (!options.yes && !options.dryRun && (options.json || context.confirm === null))
+    throw new UnderstudyError('needs-yes', { what, effect, path: client.url });
+  if (!options.json) context.terminal.err(`${what} ${effect}.\n`);
 }
 
 /** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */

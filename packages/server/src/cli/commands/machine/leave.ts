@@ -10,7 +10,7 @@ import type { MachineConfig } from '../../../machine/files.ts';
 import { planMachineLeave, type RemoveMemberCallback } from '../../../machine/leave.ts';
 import { loadServiceSettings } from '../../../settings/service.ts';
 import { ApiClient } from '../../client/api-client.ts';
-import { requireConfirmation } from '../../client/run-operation.ts';
+import { requireConfirmation, warnOfLastOldData } from '../../client/run-operation.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
@@ -18,7 +18,7 @@ const OPERATION_TIMEOUT_MS = 60_000;
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const machine = await loadMachineConfig(context, options);
-  const steps = await planMachineLeave(machine, await planMemberRemoval(context, machine));
+  const steps = await planMachineLeave(machine, await planMemberRemoval(context, options, machine));
   if (steps.length > 0)
     await requireConfirmation(
       context,
@@ -35,11 +35,16 @@ export async function run(context: CommandContext, options: MachineCommandOption
  * removal. Returns null if the machine has no member, or if the member was already removed.
  */
 async function planMemberRemoval(
-  { env }: CommandContext,
+  context: CommandContext,
+  options: MachineCommandOptions,
   { directory, components, credentials }: MachineConfig,
 ): Promise<RemoveMemberCallback | null> {
   if (!components.includes('member')) return null;
-  const { name, secretsPath, settings } = await loadServiceSettings(directory, join(directory, 'member.yaml'), env);
+  const { name, secretsPath, settings } = await loadServiceSettings(
+    directory,
+    join(directory, 'member.yaml'),
+    context.env,
+  );
   const { token } = await readSecrets(secretsPath);
   const apiAt = (host: string): ApiClient =>
     new ApiClient(
@@ -52,6 +57,7 @@ async function planMemberRemoval(
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
   const { members } = await apiAt(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;
+  await warnOfLastOldData(context, options, apiAt(settings.host), { command: 'machine leave', member: name });
   const otherMember = members.find(({ id, state }) => id !== name && state === 'running');
   return async () => {
     const api = apiAt(otherMember?.host ?? settings.host);
