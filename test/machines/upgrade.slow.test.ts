@@ -78,7 +78,6 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba'))('a major upgrade'
 
   test("a rollback is refused for another machine's settings before any server stops", async () => {
     const { primary, other } = await findRoles();
-    await machines.whenStatus('the end of the last step', status => !status.majorUpgrade?.pending.length);
     expectSuccess(await machines.command(other, ...UPGRADE));
     const listPids = async () => (await machines.whenHealthy()).members.map(({ postmasterPid }) => postmasterPid);
     const pids = await listPids();
