@@ -38,9 +38,13 @@ export {
   setSlotHorizon,
   signalSlotSyncWorker,
 } from './instance/slots.ts';
+export { readSourceConfiguration } from './instance/source-configuration.ts';
 export {
+  dropSlotOnSourceServer,
   maintainSlotOnSourceServer,
   observeSourceServer,
+  preferSuperuser,
+  type SourceServerObservation,
   type SourceServerRequirements,
   sourceServerEndpoint,
   toSourceServerFault,

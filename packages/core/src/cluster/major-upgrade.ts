@@ -13,6 +13,8 @@ import type { MemberId } from './member.ts';
  * - `upgraded`: the new version runs. The replicas set their data aside, and are cloned again.
  * - `roll-back`: the new version's servers stop.
  *
+ * A standby cluster copies its source again instead, and goes from `drain` straight to `confirmed`.
+ *
  * The version changes with the one compare-and-swap that begins `upgraded` or `rolled-back`, together with the system
  * identifier and the term. No agent starts data that has another system identifier than the state.
  */
@@ -62,6 +64,8 @@ export interface MajorUpgrade extends UpgradeOptions {
   readonly from: number;
   /** The term whose primary has its data converted. */
   readonly fromTerm: number;
+  /** In a standby cluster: the system identifier of the source that is copied in place of a conversion. */
+  readonly sourceSystemId?: string | undefined;
   readonly oldSystemId: string;
   readonly newSystemId?: string | undefined;
   /** The members whose kept data of the old version has every commit from before the upgrade. */

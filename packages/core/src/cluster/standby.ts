@@ -1,6 +1,7 @@
 // Types for a standby cluster, and the parser for its connection string. A standby cluster replicates another cluster,
 // which is called the source throughout this file.
 
+import type { PostgresSettings } from './postgres-settings.ts';
 import type { WalPosition, WalPositionJson } from './timeline.ts';
 
 /** The address of one server of the source cluster. */
@@ -40,6 +41,24 @@ export interface StandbyClusterSpec {
   readonly sinceMs: number;
   /** Absent if the cluster was created as a standby. */
   readonly demotion?: DemotionRecord | undefined;
+  /** As the standby leader last read it. It is stored because a promotion must compare it while the source is down. */
+  readonly sourceConfiguration?: SourceConfiguration | undefined;
+  /** The address of a server that may have taken writes which this cluster could not follow, until it streams again. */
+  readonly unfollowedServer?: string | undefined;
+}
+
+/** The parts of the source's configuration that decide who may log in and what a query returns. WAL carries neither. */
+export interface SourceConfiguration {
+  /** In the syntax of `config access set`. Null if the source has none. Absent if they have never been usable. */
+  readonly accessRules?: string | null | undefined;
+  /** Why the source's present rules cannot be used here, as a clause. */
+  readonly accessProblem?: string | undefined;
+  /** The settings that change answers, without those that this cluster's programs reject. */
+  readonly settings: PostgresSettings;
+  /** See `MemberReport.resultSettings`. */
+  readonly resultSettings: Readonly<Record<string, string>>;
+  /** True if the login could not see all settings. */
+  readonly isPartial: boolean;
 }
 
 /** Which WAL a demoted cluster had as its own, and how much of it the members may discard. */
@@ -158,6 +177,20 @@ export type SourceServerFaultCode =
 export interface SourceServerFault extends SourceServerAddress {
   readonly code: SourceServerFaultCode;
   readonly why: string;
+  /** Present if the server has answered a query. */
+  readonly identity?: SourceServerIdentity;
+}
+
+export interface SourceServerIdentity {
+  readonly role: 'primary' | 'replica';
+  /** In decimal. */
+  readonly systemId: string;
+  readonly major: number;
+}
+
+/** True if the server answers, and has not shown that it is a replica. */
+export function mayBePrimary({ code, identity }: SourceServerFault): boolean {
+  return code !== 'unreachable' && code !== 'in-this-cluster' && identity?.role !== 'replica';
 }
 
 /** The last observed role and end of WAL of a server of the source. */

@@ -78,6 +78,16 @@ const standby = z.looseObject({
   }),
   sinceMs: z.number(),
   demotion: z.looseObject({ ownWal: walPosition, forkLsn: lsnText.nullable(), isLossAccepted: z.boolean() }).optional(),
+  sourceConfiguration: z
+    .looseObject({
+      accessRules: z.string().nullable().optional(),
+      accessProblem: z.string().optional(),
+      settings: z.record(z.string(), z.string()),
+      resultSettings: z.record(z.string(), z.string()),
+      isPartial: z.boolean(),
+    })
+    .optional(),
+  unfollowedServer: z.string().optional(),
 });
 
 /**
@@ -198,6 +208,7 @@ const schema = z.looseObject({
       binDir: z.string().optional(),
       isDryRun: z.boolean().optional(),
       fromTerm: term,
+      sourceSystemId: z.string().optional(),
       oldSystemId: z.string(),
       newSystemId: z.string().optional(),
       fallbacks: z.array(memberId),

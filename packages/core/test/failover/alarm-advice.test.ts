@@ -1,7 +1,7 @@
 // Reads the commands out of each alarm's message, and gives them to the operations' own check.
 
 import { expect, test } from 'vitest';
-import type { ClusterState, MemberReport } from '../../src/cluster/index.ts';
+import type { ClusterState, MemberReport, SourceServerFault } from '../../src/cluster/index.ts';
 import {
   ALARMS,
   checkOperation,
@@ -18,6 +18,7 @@ const requestsFor = (id: string): Record<string, OperationRequest> => ({
   switchover: { kind: 'switchover', to: null },
   'failover --accept-data-loss': { kind: 'failover', to: null, acceptDataLoss: true },
   'cluster upgrade --rollback': { kind: 'rollback-upgrade' },
+  'cluster upgrade --postgres 18': { kind: 'major-upgrade', to: 18 },
   'cluster resume': { kind: 'resume' },
   'cluster restart': { kind: 'restart', which: { kind: 'pending' } },
   'cluster restart ID': { kind: 'restart', which: { kind: 'member', id } },
@@ -31,9 +32,11 @@ const requestsFor = (id: string): Record<string, OperationRequest> => ({
 const standby = { source: { hosts: [{ host: 'far', port: 5432 }], user: null, tls: null }, sinceMs: 0 };
 const versions = { from: 17, to: 18, fromTerm: 6, oldSystemId: '41' };
 const upgrade = { ...versions, step: 'upgraded', sequence: 4, done: [], fallbacks: ['n2'], warnings: [] } as const;
-const leader = (endsWithShutdown: boolean): MemberReport =>
+const identity = { role: 'primary', systemId: '43', major: 18 } as const;
+const leader = (endsWithShutdown: boolean, faults: readonly SourceServerFault[] = []): MemberReport =>
   report('n1', replica(), {
-    source: { servers: [], faults: [], ageMs: 0, newest: null, primarySeenMs: null, endsWithShutdown },
+    serverVersion: 170_000,
+    source: { servers: [], faults, ageMs: 0, newest: null, primarySeenMs: null, endsWithShutdown },
   });
 
 const SITUATIONS: readonly (readonly [Partial<ClusterState>, readonly MemberReport[]])[] = [
@@ -46,6 +49,7 @@ const SITUATIONS: readonly (readonly [Partial<ClusterState>, readonly MemberRepo
   [{ upgrade }, [report('n2', { kind: 'absent' })]],
   [{ standby }, [leader(true)]],
   [{ standby }, [leader(false)]],
+  [{ standby }, [leader(true, [{ host: 'far', port: 5432, code: 'other-version', why: '', identity }])]],
 ];
 
 test('G18: alarms advise each operation in some situation, and never one that is refused', () => {

@@ -204,7 +204,7 @@ describe('the standby leader', () => {
     const other = observation([], {
       faults: [{ host: 'a.test', port: 5432, code: 'other-cluster', why: 'it is another one' }],
     });
-    expect(kinds({ self: 'n1', servers: { n1: replica() }, source: other })).toEqual(['source-unfit']);
+    expect(kinds({ self: 'n1', servers: { n1: replica() }, source: other })).toEqual(['source-unfit', 'change-store']);
   });
 
   test("is cloned again if its WAL goes past the source's fork point", () => {
@@ -378,6 +378,26 @@ describe('a promotion', () => {
     expect(check(writable)).toMatchObject({ kind: 'refused', reason: expect.stringContaining('a.test:5432') });
     expect(check(writable, { ...PLAIN_PROMOTION, acceptDataLoss: true }).kind).toBe('refused');
     expect(check(writable, { ...PLAIN_PROMOTION, split: true })).toMatchObject({ kind: 'ready', loss: 'split' });
+  });
+
+  const shutDown = source({ endsWithShutdown: true, newest: { ...newest, lsn: 1000n } });
+  const identity = { role: 'primary', systemId: '43', major: 18 } as const;
+
+  test.each([
+    ['refused', { code: 'other-cluster', identity }],
+    ['refused', { code: 'other-version', identity }],
+    ['refused', { code: 'login' }],
+    ['ready', { code: 'other-cluster', identity: { ...identity, role: 'replica' } }],
+    ['ready', { code: 'unreachable' }],
+  ] as const)('is %s beside a server that cannot be followed: %j', (kind, fault) => {
+    const of = { ...shutDown, faults: [{ ...SOURCE.hosts[0]!, why: '', ...fault }] };
+    for (const acceptDataLoss of [false, true]) expect(check(of, { acceptDataLoss, split: false }).kind).toBe(kind);
+    expect(check(of, { ...PLAIN_PROMOTION, split: true }).kind).toBe('ready');
+  });
+
+  test('waits while another member than the leader sees a primary', () => {
+    const reports = reportsWith(shutDown).set('n2', report('n2', streamingAs('n2'), { source: writable }));
+    expect(checkClusterPromotion(state, reports, { acceptDataLoss: true, split: false }).kind).toBe('wait');
   });
 
   test('ignores observations of the source from before the request', () => {

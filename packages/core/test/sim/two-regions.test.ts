@@ -30,7 +30,7 @@ const acceptAnyShutdownRecord: typeof REAL_RULES.checkClusterPromotion = (state,
   const hasSourceSteppedDown =
     servers.filter(({ role }) => role === 'replica').length === state.standby!.source.hosts.length;
   return leader && endsWithShutdown && hasSourceSteppedDown
-    ? { kind: 'ready', loss: 'nothing-lost', lag: computeLagBehindSource(leader.id, leader, reports) }
+    ? { kind: 'ready', loss: 'nothing-lost', lag: computeLagBehindSource(state, leader, reports) }
     : REAL_RULES.checkClusterPromotion(state, reports, options);
 };
 

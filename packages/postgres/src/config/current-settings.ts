@@ -2,7 +2,7 @@
 
 import { createHash } from 'node:crypto';
 import { normalizeSettingValue, RESULT_SETTINGS } from '@understudy/core/cluster';
-import type { Connection } from '../client/connection.ts';
+import type { Connection, QueryRow } from '../client/connection.ts';
 
 export interface CurrentSetting {
   /** In lower case. */
@@ -40,14 +40,32 @@ export async function readCurrentSettings(
   condition = 'true',
 ): Promise<readonly CurrentSetting[]> {
   const [rows = []] = await connection.query(`${SETTINGS_SQL} ${condition} ORDER BY name`);
-  return rows.map(({ name, value, source, context, pending_restart, boot_val }) => ({
+  return rows.map(parseSetting);
+}
+
+/**
+ * Returns those of `RESULT_SETTINGS` whose server-wide value the session has, which needs no privilege. The connection
+ * must have `keepsSessionDefaults`. Throws connection errors.
+ */
+export async function readVisibleResultSettings(connection: Connection): Promise<readonly CurrentSetting[]> {
+  // The query uses no operator, because search_path is the server's.
+  const [rows = []] = await connection.query(
+    'SELECT pg_catalog.lower(name) AS name, setting AS value, source, context, boot_val FROM pg_catalog.pg_settings',
+  );
+  return rows
+    .filter(({ name, source }) => RESULT_SETTINGS.includes(name!) && SERVER_WIDE_SOURCES_SQL.includes(`'${source}'`))
+    .map(parseSetting);
+}
+
+function parseSetting({ name, value, source, context, pending_restart, boot_val }: QueryRow): CurrentSetting {
+  return {
     name: name!,
     value: value!,
     source: source!,
     isPendingRestart: pending_restart === 't',
     context: context ?? null,
     isBuiltInDefault: normalizeSettingValue(name!, value!) === normalizeSettingValue(name!, boot_val ?? ''),
-  }));
+  };
 }
 
 /**
@@ -57,11 +75,15 @@ export async function readCurrentSettings(
 export const affectsResults = ({ name, context }: Pick<CurrentSetting, 'name' | 'context'>): boolean =>
   RESULT_SETTINGS.includes(name) || (name.includes('.') && (context === null || context === 'user'));
 
-const MAY_AFFECT_RESULTS_SQL = `name IN (${RESULT_SETTINGS.map(name => `'${name}'`).join()}) OR name LIKE '%.%'`;
+export const MAY_AFFECT_RESULTS_SQL: string = `name IN (${RESULT_SETTINGS.map(name => `'${name}'`).join()}) OR name LIKE '%.%'`;
 
 /** Returns `MemberReport.resultSettings`. Throws connection errors. */
 export async function readResultSettingDigests(connection: Connection): Promise<Readonly<Record<string, string>>> {
-  const settings = await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL);
+  return digestResultSettings(await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL));
+}
+
+/** Returns `MemberReport.resultSettings` for the settings that `MAY_AFFECT_RESULTS_SQL` selects. */
+export function digestResultSettings(settings: readonly CurrentSetting[]): Readonly<Record<string, string>> {
   const digest = ({ name, value }: CurrentSetting): string =>
     createHash('sha256').update(normalizeSettingValue(name, value)).digest('hex').slice(0, 8);
   const isSet = ({ name, source, isBuiltInDefault }: CurrentSetting): boolean =>

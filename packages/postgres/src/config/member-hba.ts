@@ -11,6 +11,8 @@ import { parseAccessRules } from './parse-access-rules.ts';
 
 const BLOCK_NAME = 'Access rules of the cluster';
 const BLOCK_HEADER = new RegExp(`^# >>> ${BLOCK_NAME}: version (\\d+), other lines (\\w+)`, 'm');
+/** The translation cannot be reversed, so the block carries the operator's text too. */
+const ORIGINAL_PREFIX = '# For standby clusters: ';
 const EVERY_LOGIN = 'all,replication  all';
 
 /** Returns the lines for a member. They match every TCP connection, so no later `host` line has an effect. */
@@ -70,7 +72,17 @@ export function withAccessBlock(hba: string, { version, text }: ClusterAccess, h
   const [, writtenVersion, digest] = BLOCK_HEADER.exec(hba) ?? [];
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
-  return withManagedBlock(hba, header, renderMemberRules(parseAccessRules(text), hasMachineTls), BLOCK_NAME);
+  const lines = [
+    ...renderMemberRules(parseAccessRules(text), hasMachineTls),
+    `${ORIGINAL_PREFIX}${Buffer.from(text).toString('base64')}`,
+  ];
+  return withManagedBlock(hba, header, lines, BLOCK_NAME);
+}
+
+/** Returns the rules from which the block was written, or null if the file does not have them. */
+export function findOriginalRules(hba: string): string | null {
+  const line = hba.split('\n').find(each => each.startsWith(ORIGINAL_PREFIX));
+  return line === undefined ? null : Buffer.from(line.slice(ORIGINAL_PREFIX.length), 'base64').toString();
 }
 
 export function withoutAccessBlock(hba: string): string {

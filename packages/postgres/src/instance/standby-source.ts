@@ -10,14 +10,17 @@ import {
   type SourceServerAddress,
   type SourceServerFault,
   type SourceServerFaultCode,
+  type SourceServerIdentity,
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceServer } from '@understudy/core/failover';
+import { pollUntil } from '@understudy/os';
 import type { Connection, Endpoint } from '../client/connection.ts';
+import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';
-import { advanceSlot, ensureSlot } from './slots.ts';
+import { advanceSlot, dropSlot, ensureSlot } from './slots.ts';
 
 /** Returns the endpoint of a source server, with the login that this cluster uses for streaming. */
 export function sourceServerEndpoint(
@@ -32,6 +35,12 @@ export function sourceServerEndpoint(
     password: credentials.source ?? credentials.replication,
     tls: source.tls ?? memberTlsFiles(settings),
   };
+}
+
+/** Returns an endpoint that tries the superuser's logins first. The source has the same roles as this cluster. */
+export function preferSuperuser(streaming: Endpoint, credentials: Credentials): Endpoint {
+  const { fallbacks, ...login } = superuserLoginWithFallbacks(credentials);
+  return { ...streaming, ...login, fallbacks: [...fallbacks, { user: streaming.user!, password: streaming.password }] };
 }
 
 /** The conditions that a source server must meet for this cluster to stream from it. */
@@ -49,11 +58,13 @@ export interface SourceServerRequirements {
 
 export interface SourceServerObservation {
   readonly systemId: string;
+  /** Changes whenever the server reads its configuration files. */
+  readonly configLoadTime: string;
   readonly server: ObservedSourceServer;
 }
 
 const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
-    pg_catalog.current_setting('server_version_num') AS version;
+    pg_catalog.current_setting('server_version_num') AS version, pg_catalog.pg_conf_load_time() AS loaded_at;
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
   SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
 
@@ -70,33 +81,37 @@ export async function observeSourceServer(
   const row = identity?.[0];
   const systemId = row?.['systemid'] ?? '';
   const timeline = Number(row?.['timeline']);
-  if (requirements.systemId !== null && systemId !== requirements.systemId)
-    throw new IncompatibleSourceError(
-      'other-cluster',
-      `it belongs to another cluster (system identifier ${systemId}, ours is ${requirements.systemId})`,
-    );
   const [server, settings, slots] = await connection.query(observeSql(requirements.slotName));
   const major = Math.floor(Number(server?.[0]?.['version']) / 10_000);
+  const role = server?.[0]?.['in_recovery'] === 'f' ? 'primary' : 'replica';
+  const incompatible = (code: SourceServerFaultCode, why: string): Error =>
+    new IncompatibleSourceError(code, why, { role, systemId, major });
   if (major !== requirements.major)
-    throw new IncompatibleSourceError(
+    throw incompatible(
       'other-version',
       `it is PostgreSQL ${major}, the programs here are PostgreSQL ${requirements.major}`,
+    );
+  if (requirements.systemId !== null && systemId !== requirements.systemId)
+    throw incompatible(
+      'other-cluster',
+      `it belongs to another cluster (system identifier ${systemId}, ours is ${requirements.systemId})`,
     );
   const exceededLimit = (settings ?? []).find(
     ({ name, setting }) => Number(setting) > (requirements.standbyLimits?.[name ?? ''] ?? Number.POSITIVE_INFINITY),
   );
   if (exceededLimit)
-    throw new IncompatibleSourceError(
+    throw incompatible(
       'settings',
       `its ${exceededLimit['name']} is ${exceededLimit['setting']}; set at least that under \`postgres:\` here`,
     );
   const slotLsn = slots?.[0]?.['restart_lsn'];
   return {
     systemId,
+    configLoadTime: server?.[0]?.['loaded_at'] ?? '',
     server: {
       host: address.host,
       port: address.port,
-      role: server?.[0]?.['in_recovery'] === 'f' ? 'primary' : 'replica',
+      role,
       timeline,
       lsn: parseLsn(row?.['xlogpos'] ?? ''),
       history: await fetchHistory(connection, timeline),
@@ -116,18 +131,23 @@ async function fetchHistory(connection: Connection, timeline: number): Promise<T
 export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceServerFaultCode;
+  readonly identity: SourceServerIdentity;
 
-  constructor(code: SourceServerFaultCode, message: string) {
+  constructor(code: SourceServerFaultCode, message: string, identity: SourceServerIdentity) {
     super(message);
     this.code = code;
+    this.identity = identity;
   }
 }
 
 /** Classifies an error from observing a source server, for the member report. */
 export function toSourceServerFault({ host, port }: SourceServerAddress, error: unknown): SourceServerFault {
   const why = error instanceof Error ? error.message : String(error);
-  if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why };
-  const isLoginFailure = error instanceof PostgresError && error.code === 'authentication-failed';
+  if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why, identity: error.identity };
+  // A server that has no free connection, or a certificate of another authority, runs too, and may take writes.
+  const isLoginFailure =
+    error instanceof PostgresError &&
+    (error.code === 'authentication-failed' || error.code === 'query-failed' || /certificate|\bSSL\b/.test(why));
   return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
 }
 
@@ -142,6 +162,19 @@ export async function maintainSlotOnSourceServer(
 ): Promise<void> {
   await ensureSlot(connection, slot);
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
+}
+
+/** A walsender keeps its slot until it notices that the stream has ended. */
+const SLOT_RELEASE_WAIT = { timeoutMs: 1500, intervalMs: 100 };
+
+/** Drops the standby cluster's slot on a source server. Throws `query-failed` if it stays in use. */
+export async function dropSlotOnSourceServer(connection: Connection, slot: string): Promise<void> {
+  const tryDrop = () =>
+    dropSlot(connection, slot).then(
+      () => true,
+      () => null,
+    );
+  if (!(await pollUntil(tryDrop, SLOT_RELEASE_WAIT))) await dropSlot(connection, slot);
 }
 
 /**

@@ -6,6 +6,7 @@ import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings, UnsavedEve
 import {
   answerRollbackCheck,
   clearUpgradeFailure,
+  commitNewCopy,
   commitRollback,
   commitUpgrade,
   completeUpgradeStep,
@@ -43,11 +44,13 @@ import {
   discardConvertedData,
   removeLinkedData,
   removeOldData,
+  setAsideForNewCopy,
   switchToNewData,
   switchToOldData,
   type UpgradedMember,
 } from '../provision/upgrade/directories.ts';
 import { checkRollback } from '../provision/upgrade/rollback-check.ts';
+import { checkNewCopy } from '../provision/upgrade/new-copy.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
@@ -222,11 +225,18 @@ export class MajorUpgradeRunner {
     let warnings: readonly string[] = [];
     switch (upgrade.step) {
       case 'check':
-        warnings = await this.#check(step);
+        warnings = upgrade.sourceSystemId
+          ? await checkNewCopy(
+              { ...this.#machine, state: this.#state, ids },
+              this.#controls.operatorSettings(),
+              step.signal,
+            )
+          : await this.#check(step);
         break;
       case 'drain':
       case 'convert': {
         if (ids[0] !== primary) return;
+        if (upgrade.sourceSystemId) return await this.#update(step, state => commitNewCopy(state, Date.now()));
         const conversion = this.#checked?.conversion;
         if (!conversion) throw new Error('Understudy was restarted');
         return await (upgrade.step === 'drain' ? this.#drain(step) : this.#convert(step, conversion));
@@ -237,7 +247,7 @@ export class MajorUpgradeRunner {
         if (ids[0] === primary && !upgrade.done.includes(primary!)) warnings = await this.#finishPrimary(step);
         break;
       case 'confirmed':
-        await this.#resume(step, upgrade.to, async () => undefined);
+        await this.#resume(step, upgrade.to, member => setAsideForNewCopy(member, upgrade));
         for (const id of ids) await removeOldData(this.#member(id));
         break;
       case 'cancelled':

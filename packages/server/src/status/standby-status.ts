@@ -3,6 +3,7 @@
 // "leader" is the member of the standby cluster that connects to the source.
 
 import {
+  findForkPoint,
   formatBytes,
   formatSourceAddress,
   formatSourceHosts,
@@ -12,7 +13,12 @@ import {
   type QuorumRule,
   type StandbyClusterSpec,
 } from '@understudy/core/cluster';
-import { findFurthestSourceWalPosition, type LiveMemberReports } from '@understudy/core/failover';
+import {
+  describeDifferencesFromSource,
+  findFurthestSourceWalPosition,
+  getReplicaWalPosition,
+  type LiveMemberReports,
+} from '@understudy/core/failover';
 import type { LagTracker } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
 import { computeReplicationLagMs, getVisibleCommitsLsn, isReportOutdated, type StatusInputs } from './status-inputs.ts';
@@ -21,9 +27,7 @@ import { computeReplicationLagMs, getVisibleCommitsLsn, isReportOutdated, type S
  * Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null
  * if no member has reached the source.
  */
-export function latestSourceClusterPosition({
-  reports,
-}: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
+function latestSourceClusterPosition({ reports }: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
   const agedReports: LiveMemberReports = new Map(
     [...reports].map(([id, { report, ageMs }]) => {
       const newest = report.source?.newest;
@@ -38,6 +42,17 @@ export function latestSourceClusterPosition({
   return findFurthestSourceWalPosition(agedReports);
 }
 
+/** Returns the source's position for measuring lag. Null unless the leader sees a server that it can follow. */
+export function findSourceLsnForLag(inputs: StatusInputs): Lsn | null {
+  const leader = inputs.reports.get(inputs.state.rule?.primary ?? '')?.report;
+  const own = getReplicaWalPosition(leader ?? null);
+  if (own === null || inputs.state.standby?.unfollowedServer) return null;
+  const canFollow = leader!.source?.servers.some(
+    server => findForkPoint(own, server) === null && (streamsFrom(leader) !== null || server.lsn > own.lsn),
+  );
+  return canFollow ? (latestSourceClusterPosition(inputs)?.lsn ?? null) : null;
+}
+
 export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClusterSpec): StandbyStatus {
   const leader = inputs.state.rule?.primary ?? null;
   const latest = leader === null ? undefined : inputs.reports.get(leader);
@@ -47,13 +62,14 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
   const role = report?.source?.servers.find(server => formatSourceAddress(server) === upstreamAddress)?.role ?? null;
   const sourcePosition = latestSourceClusterPosition(inputs);
   const replayed = getVisibleCommitsLsn(report?.server);
-  const isLagKnown = sourcePosition !== null && replayed !== null && leader !== null;
+  const sourceLsn = findSourceLsnForLag(inputs);
+  const isLagKnown = sourceLsn !== null && replayed !== null && leader !== null;
   return {
     source: formatSourceHosts(source),
     leader,
     streamsFrom: upstreamAddress,
     streamsFromRole: upstreamAddress === null ? null : role,
-    lagBytes: isLagKnown ? lagBytes(sourcePosition.lsn, replayed) : null,
+    lagBytes: isLagKnown ? lagBytes(sourceLsn, replayed) : null,
     lagMs: isLagKnown ? computeReplicationLagMs(inputs, leader, replayed) : null,
     sourceSeenMs: sourcePosition === null ? null : Math.max(0, Math.round(sourcePosition.ageMs)),
     lastCommitAtMs: report?.server.kind === 'replica' ? (report.server.replayedCommitAtMs ?? null) : null,
@@ -69,12 +85,13 @@ function streamsFrom(report: MemberReport | undefined): string | null {
 
 /** A standby cluster is healthy if its leader streams from the source and all other members stream too. */
 export function computeStandbyHealth(
-  { reports }: StatusInputs,
+  { reports, state }: StatusInputs,
   members: readonly MemberStatus[],
 ): StatusDocument['verdict'] {
   const leader = members.find(({ standbyLeader }) => standbyLeader);
   if (!leader || leader.role !== 'replica' || leader.state !== 'running')
     return members.some(isRunningReplica) ? 'degraded' : 'no-primary';
+  if (state.standby?.unfollowedServer) return 'degraded';
   const isStreaming = ({ id }: MemberStatus): boolean => {
     const server = reports.get(id)?.report.server;
     return server?.kind === 'replica' && server.receiver?.streaming === true;
@@ -91,7 +108,9 @@ export function isStandbyClusterHealthyIgnoringSource({ standby, members, alarms
   if (
     !standby ||
     standby.streamsFrom !== null ||
-    !alarms.some(({ code }) => code === 'source-unreachable' || code === 'source-diverged' || code === 'repair-failed')
+    !alarms.some(({ code }) =>
+      ['source-unreachable', 'source-unfit', 'source-diverged', 'repair-failed'].includes(code),
+    )
   )
     return false;
   return members.every(member => isRunningReplica(member) && (member.standbyLeader || member.detail === null));
@@ -127,7 +146,11 @@ export function formatStandbySummary(
   const problems = unhealthy
     .map(({ id, detail, state: memberState }) => `; ${id} is ${detail ?? memberState}`)
     .join('');
-  return `Standby of ${source}: ${leader} is the standby leader and ${streamingText}${lag}; writes go to the source${problems}.`;
+  const differences = describeDifferencesFromSource(inputs.state, inputs.reports.get(leader)?.report);
+  return [
+    `Standby of ${source}: ${leader} is the standby leader and ${streamingText}${lag}; writes go to the source${problems}.`,
+    ...differences,
+  ].join(' ');
 }
 
 /**

@@ -43,7 +43,7 @@ import { describeFullRouter, findCapacityLimit, summarizeReads } from '@understu
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import type { EtcdProblem } from '../store/etcd/condition.ts';
 import { describeSilentPrimary } from './silent-primary.ts';
-import { buildStandbyStatus, computeStandbyHealth, latestSourceClusterPosition } from './standby-status.ts';
+import { buildStandbyStatus, computeStandbyHealth, findSourceLsnForLag } from './standby-status.ts';
 import {
   computeReplicationLagMs,
   getVisibleCommitsLsn,
@@ -498,7 +498,7 @@ function computeLag(
   server: ServerReport | undefined,
 ): { bytes: number; ms: number | null } | null {
   const referenceLsn = inputs.state.standby
-    ? (latestSourceClusterPosition(inputs)?.lsn ?? null)
+    ? findSourceLsnForLag(inputs)
     : (findPrimaryServerReport(inputs)?.flushLsn ?? null);
   const replayed = getVisibleCommitsLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };

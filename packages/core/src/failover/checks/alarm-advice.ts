@@ -2,11 +2,12 @@
 
 import { type ClusterState, type MemberId, UnderstudyError } from '../../cluster/index.ts';
 import type { AlarmCode } from '../model/alarms.ts';
+import { findReplacedSource } from '../standby/new-copy.ts';
 import { checkOperation } from './check-operation.ts';
 import type { OperationInputs, OperationRequest } from './operation.ts';
 
 interface Advice {
-  /** Sentences that name the command. `{member}` stands for the alarm's member. */
+  /** Sentences that name the command. `{member}` stands for the alarm's member, `{major}` for a version. */
   readonly text: string;
   /** Returns the command's request, or null if the command would not help. */
   readonly request: (member: MemberId, inputs: OperationInputs) => OperationRequest | null;
@@ -89,6 +90,15 @@ export const ALARM_ADVICE: Readonly<Partial<Record<AlarmCode, readonly Advice[]>
       request: (_, inputs) => (findRefusal(inputs, PROMOTION) ? FORCED_PROMOTION : null),
     },
   ],
+  'source-unfit': [
+    {
+      text: 'If the source was upgraded or replaced on purpose, `understudy cluster upgrade --postgres {major}` here copies it again.',
+      request: (_, { state, reports }) => {
+        const source = findReplacedSource(state, reports);
+        return source && { kind: 'major-upgrade', to: source.major };
+      },
+    },
+  ],
   'source-diverged': [
     { text: '`understudy standby promote --accept-data-loss` promotes it.', request: () => FORCED_PROMOTION },
     {
@@ -122,7 +132,8 @@ export function listAlarmAdvice(code: string, member: MemberId, inputs: Operatio
     // The advice says on which machine to run a command, so it is the same on all of them.
     const refusal = findRefusal({ ...inputs, localMember: null }, request);
     if (refusal?.code === 'cluster-paused') return 'Operations on the cluster need `understudy cluster resume` first.';
-    return refusal ? [] : advice.text.replaceAll('{member}', member);
+    const text = request.kind === 'major-upgrade' ? advice.text.replace('{major}', `${request.to}`) : advice.text;
+    return refusal ? [] : text.replaceAll('{member}', member);
   });
   return [...new Set(sentences)];
 }

@@ -17,7 +17,6 @@ const REFUSED_IN_STANDBY_CLUSTER: ReadonlySet<Kind> = new Set([
   'failover',
   'restart',
   'upgrade',
-  'major-upgrade',
   'rollback-upgrade',
   'move',
   'rebuild-replica',

@@ -10,6 +10,7 @@ import {
   type SourceConnectionSpec,
   UnderstudyError,
 } from '../../cluster/index.ts';
+import { describeDifferencesFromSource } from '../standby/configuration.ts';
 import {
   type ClusterPromotionCheck,
   type ClusterPromotionOptions,
@@ -36,6 +37,7 @@ export function planPromotion(
   const details = [
     formatLagBehindSource(lag),
     ...formatPromotionWarnings(loss, formatSourceHosts(state.standby!.source)),
+    ...describeDifferencesFromSource(state, reports.get(lag.leader)),
   ];
   return {
     member: lag.leader,
@@ -95,7 +97,7 @@ function formatLagBehindSource({ leader, behindBytes, sourcePositionAgeMs, lastC
       ? 'no commit has been replayed since it started'
       : `the last commit replayed was made at ${formatIsoTime(lastCommitAtMs)}`;
   if (behindBytes === null || sourcePositionAgeMs === null)
-    return `Nobody knows how far ${leader} is behind the source, because no member has seen the source; ${commit}.`;
+    return `It is unknown how far ${leader} is behind the source; ${commit}.`;
   return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(sourcePositionAgeMs / 1000) * 1000)} ago; ${commit}.`;
 }
 

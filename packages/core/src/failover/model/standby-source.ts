@@ -5,6 +5,7 @@ import {
   compareWalPositions,
   findForkPoint,
   type Lsn,
+  type SourceConfiguration,
   type SourceServerAddress,
   type SourceServerFault,
   type SourceServerStatus,
@@ -31,6 +32,8 @@ export interface ObservedSourceCluster {
   readonly servers: readonly ObservedSourceServer[];
   /** The source servers that cannot be streamed from at present, each with the reason. */
   readonly faults: readonly SourceServerFault[];
+  /** Only the standby leader reads this. */
+  readonly configuration?: SourceConfiguration | undefined;
 }
 
 /**

@@ -14,6 +14,7 @@ import {
 import type { LiveMemberReports } from '../model/view.ts';
 import { canBecomePrimary, getHighestTerm } from '../model/view-queries.ts';
 import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
+import { beginNewCopy, describeNewCopy, findReplacedSource } from '../standby/new-copy.ts';
 import { beginTermWithReplacedData } from './restore.ts';
 
 /** Each write of the cluster state carries the warnings and the failure. */
@@ -87,7 +88,9 @@ export function requestUpgradeStep(
   const { upgrade, rule } = state;
   const step = upgrade?.step;
   const requireSettled = (): void => {
-    if (healthProblem !== undefined) refuse(`the cluster is not healthy: ${healthProblem.replace(/\.$/, '')}`);
+    // A standby cluster whose source was replaced cannot become healthy before its next copy.
+    if (healthProblem !== undefined && !findReplacedSource(state, reports))
+      refuse(`the cluster is not healthy: ${healthProblem.replace(/\.$/, '')}`);
     const pending = listPendingMembers(state);
     if (pending.length > 0) refuse(`the previous step is not complete on ${pending.join(', ')}`);
   };
@@ -98,6 +101,7 @@ export function requestUpgradeStep(
         ? state
         : refuse(`the upgrade to PostgreSQL ${upgrade.to} needs --confirm or --rollback first`);
     requireSettled();
+    if (state.standby) return requestNewCopy(state, reports, request);
     const version = (rule && reports.get(rule.primary)?.serverVersion) ?? refuse('there is no primary');
     const from = Math.floor(version / 10_000);
     if (to <= from) refuse(`the cluster already runs PostgreSQL ${from}`);
@@ -105,10 +109,12 @@ export function requestUpgradeStep(
     if (blocker !== null) refuse(blocker);
     // Routers accept the tokens of both systems of the previous upgrade, and a dry run must not end that.
     const systems = isDryRun && upgrade?.newSystemId ? {} : { oldSystemId: state.systemId!, newSystemId: undefined };
-    const origin = { from, fromTerm: rule!.term, ...systems };
+    const origin = { from, fromTerm: rule!.term, sourceSystemId: undefined, ...systems };
     return beginStep(state, 'check', { ...origin, to, provider, binDir, isDryRun, fallbacks: [], warnings: [] });
   }
   const isConfirm = request.kind === 'confirm-upgrade';
+  if (isConfirm && upgrade?.sourceSystemId)
+    refuse('a new copy needs no confirmation. Delete members/<id>/data.before-copy-* yourself');
   if (isConfirm ? step === 'confirmed' : step === 'roll-back' || step === 'rolled-back') return state;
   if (!isConfirm && isCancellable(step)) return beginStep(state, 'cancelled');
   if (upgrade?.step !== 'upgraded' || rule === null) refuse('no upgrade is waiting for a decision');
@@ -120,6 +126,37 @@ export function requestUpgradeStep(
   if (!upgrade.fallbacks.some(id => state.members[id]))
     refuse('the old data was removed with the members that kept it');
   return beginStep(state, 'roll-back', { declined: [] });
+}
+
+function requestNewCopy(state: ClusterState, reports: LiveMemberReports, options: UpgradeOptions): ClusterState {
+  const { to, provider, binDir, isDryRun = false } = options;
+  const source =
+    findReplacedSource(state, reports) ??
+    refuse(
+      'this is a standby cluster, and no upgraded or replaced primary of its source answers. Upgrade the source first',
+    );
+  if (source.major !== to) refuse(`the source runs PostgreSQL ${source.major}`);
+  const { primary, term } = state.rule!;
+  const { serverVersion, installedVersion } = reports.get(primary)!;
+  const version = serverVersion ?? installedVersion;
+  // A leader whose previous copy was cut short runs no server.
+  const from = version ? Math.floor(version / 10_000) : getRecordedMajor(state);
+  const systems = { oldSystemId: state.systemId!, newSystemId: undefined, sourceSystemId: source.systemId };
+  const choices = { to, provider, binDir, isDryRun };
+  return beginStep(state, 'check', { from, fromTerm: term, ...systems, ...choices, fallbacks: [], warnings: [] });
+}
+
+function getRecordedMajor({ upgrade }: ClusterState): number {
+  if (!upgrade) refuse('the standby leader is not running');
+  return upgrade.step === 'confirmed' ? upgrade.to : upgrade.from;
+}
+
+/** Ends a standby cluster's `drain`, which has no writes to wait for. */
+export function commitNewCopy(state: ClusterState, atMs: number): ClusterState {
+  const { fromTerm, sourceSystemId } = state.upgrade!;
+  const blocker = findBlocker(state, fromTerm);
+  if (blocker !== null) return failUpgradeStep(state, blocker);
+  return beginStep(beginNewCopy(state, sourceSystemId!, atMs), 'confirmed');
 }
 
 /** Records that these members have completed the step, and begins the next step if that is due. */
@@ -231,6 +268,7 @@ export function describeUpgradeRequest(state: ClusterState, request: MajorUpgrad
       `The cluster goes back to PostgreSQL ${upgrade!.from}, with its data from the moment of the upgrade.`,
       `EVERYTHING COMMITTED ON POSTGRESQL ${upgrade!.to} IS LOST. Each member keeps that data in its directory.`,
     ];
+  if (state.standby) return describeNewCopy(request.to);
   const waitsForCopy = rule !== null && chooseInitialSyncQuorum(state, rule.primary).acks > 0;
   return [
     `Each machine checks its programs and extensions of PostgreSQL ${request.to}.`,

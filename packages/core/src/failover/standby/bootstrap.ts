@@ -16,6 +16,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 import { decideRepairAlarm } from '../replication/follow.ts';
+import { followSourceConfiguration } from './configuration.ts';
 import { createSourceCloneDecision, createUnusableSourceAlarm } from './leader.ts';
 import { buildStateWithNewStandbyLeader } from './succession.ts';
 
@@ -45,6 +46,9 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
           },
         ),
       ];
+    // The access rules must be in force before any member can serve the data.
+    const configurationChanges = followSourceConfiguration(view);
+    if (configurationChanges.length > 0) return configurationChanges;
     return [
       createSourceCloneDecision(view, sourceServer, null, 'It is the first server of this standby cluster.'),
       ...decideRepairAlarm(view),

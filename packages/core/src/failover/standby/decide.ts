@@ -29,8 +29,9 @@ import { removeDepartedMember } from '../primary/running-primary.ts';
 import { decideReplicaAlarms } from '../replication/follow.ts';
 import { removeOrphanedSlotCopies } from '../replication/logical-slots.ts';
 import { reconcileSlots } from '../replication/slots.ts';
+import { followSourceConfiguration } from './configuration.ts';
 import { followStandbyLeader } from './follower.ts';
-import { decideToStreamFromSource } from './leader.ts';
+import { decideToStreamFromSource, recordUnfollowedServer } from './leader.ts';
 import { chooseNextStandbyLeader, decideToChangeStandbyLeader } from './succession.ts';
 
 /**
@@ -98,7 +99,11 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
   if (successor !== null) return [decideToChangeStandbyLeader(view, successor, `${view.self} ${problem}`)];
   return [
     ...decideToStreamFromSource(view, rule, server, nowMs),
-    ...removeDepartedMember(view, rule),
+    ...[
+      ...removeDepartedMember(view, rule),
+      ...recordUnfollowedServer(view, server),
+      ...followSourceConfiguration(view),
+    ].slice(0, 1),
     ...reconcileSlots(view),
     ...removeOrphanedSlotCopies(view),
   ];

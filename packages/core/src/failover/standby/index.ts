@@ -6,5 +6,7 @@ export {
   type ObservedSourceCluster,
   type ObservedSourceServer,
 } from '../model/standby-source.ts';
+export { describeDifferencesFromSource } from './configuration.ts';
 export * from './demotion.ts';
 export * from './promotion.ts';
+export { getReplicaWalPosition } from './succession.ts';

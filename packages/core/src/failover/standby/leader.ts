@@ -10,6 +10,7 @@ import {
   formatSourceAddress,
   formatStandbyLeaderApplicationName,
   isWalAncestor,
+  mayBePrimary,
   type QuorumRule,
   type ReplicaServerReport,
   type ServerReport,
@@ -28,6 +29,7 @@ import {
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  createStateChangeDecision,
   getLocalMemberReport,
   getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
@@ -218,4 +220,26 @@ export function createUnusableSourceAlarm({ faults }: ObservedSourceCluster): Ag
     server: fault ? formatSourceAddress(fault) : null,
     why: fault?.why ?? null,
   });
+}
+
+/**
+ * Maintains `standby.unfollowedServer`. After an upgrade of the source, the local WAL ends with a clean shutdown,
+ * which would otherwise pass for the source's last write once the source has stopped again.
+ */
+export function recordUnfollowedServer({ state, local }: AgentView, server: ServerReport): readonly AgentDecision[] {
+  const standby = state.standby!;
+  const record = (unfollowedServer: string | undefined, reason: string): readonly AgentDecision[] => [
+    createStateChangeDecision({ ...state, standby: { ...standby, unfollowedServer } }, reason),
+  ];
+  if (server.kind !== 'replica' || !local.sourceCluster) return [];
+  const { servers, faults } = local.sourceCluster;
+  const fault = servers.some(({ role }) => role === 'primary') ? undefined : faults.find(mayBePrimary);
+  // A walreceiver shows as streaming for a moment before it compares the system identifiers.
+  if (server.receiver?.streaming)
+    return standby.unfollowedServer && !fault && servers.length > 0
+      ? record(undefined, 'This cluster follows its source again.')
+      : [];
+  if (standby.unfollowedServer || !fault) return [];
+  const address = formatSourceAddress(fault);
+  return record(address, `${address} may take writes that this standby cluster cannot follow.`);
 }

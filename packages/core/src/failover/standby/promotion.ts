@@ -6,6 +6,7 @@
 
 import {
   type ClusterState,
+  findForkPoint,
   formatLsn,
   formatSourceAddress,
   isWalAncestor,
@@ -13,8 +14,8 @@ import {
   type MemberId,
   type MemberReport,
   maxLsn,
+  mayBePrimary,
   type SourceClusterReport,
-  type SourceServerStatus,
   type WalPosition,
   walPositionToJson,
   wholeTimeline,
@@ -42,6 +43,12 @@ const SOURCE_FAILOVER_GRACE_MS = 5_000;
 /** The advice shown to the operator when the source cluster cannot be reached. */
 export const SOURCE_CLUSTER_LOST_ADVICE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy standby promote --accept-data-loss`. Nothing was touched.';
+
+const WRITABLE_SOURCE_ADVICE =
+  'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy standby demote`). `--split` promotes anyway; two clusters then take writes.';
+
+const UNFOLLOWED_ADVICE =
+  'To keep those writes, start the source, and do what `understudy status` here advises. To give them up, add `--accept-data-loss`. Nothing was touched.';
 
 const DIVERGED_ADVICE =
   'The two histories have diverged. To keep the writes of the source, start or promote the source, and wait until `understudy status` here is healthy. To give them up, add `--accept-data-loss`. Nothing was touched.';
@@ -104,14 +111,26 @@ export function checkClusterPromotion(
     return { kind: 'wait', reason: `the standby leader ${rule.primary} is not running` };
   if (source === null || source.ageMs === null || source.ageMs > MAX_SOURCE_OBSERVATION_AGE_MS)
     return { kind: 'wait', reason: 'the source is being checked' };
-  const lag = computeLagBehindSource(rule.primary, leader, reports);
-  const primary = source.servers.find(({ role }) => role === 'primary');
-  if (primary) return checkPromotionWithWritableSource(primary, lag, options);
+  const lag = computeLagBehindSource(state, leader, reports);
+  const writer = describeWritableServer(source);
+  if (writer) return options.split ? { kind: 'ready', lag, loss: 'split' } : refused(writer, WRITABLE_SOURCE_ADVICE);
+  // The other members look less often, so their observation may be from before a shutdown.
+  const [reported] = [...reports.values()].flatMap(
+    report => (report.source && describeWritableServer(report.source)) ?? [],
+  );
+  if (reported) return options.split ? { kind: 'ready', lag, loss: 'split' } : { kind: 'wait', reason: reported };
   const primarySeenAgoMs = Math.min(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );
   if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
     return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be in the middle of a failover' };
+  if (standby.unfollowedServer)
+    return options.acceptDataLoss
+      ? { kind: 'ready', lag, loss: 'unknown' }
+      : refused(
+          `${standby.unfollowedServer} has run while this cluster could not follow it, so its writes may be missing here`,
+          UNFOLLOWED_ADVICE,
+        );
   const objection = findMissingWal(state, position, reports);
   if (objection === null && source.endsWithShutdown) {
     const hasWholeSourceAnswered = source.servers.length === standby.source.hosts.length;
@@ -177,32 +196,34 @@ export function hasLeaderCheckedSourceSinceRequest(
   );
 }
 
-function checkPromotionWithWritableSource(
-  primary: SourceServerStatus,
-  lag: LagBehindSource,
-  { split }: ClusterPromotionOptions,
-): ClusterPromotionCheck {
-  if (split) return { kind: 'ready', lag, loss: 'split' };
-  return {
-    kind: 'refused',
-    reason: `The source takes writes: its primary answers at ${formatSourceAddress(primary)}.`,
-    remedy:
-      'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy standby demote`). `--split` promotes anyway; two clusters then take writes.',
-  };
+/** Returns a sentence about a server of the source that takes writes or may do so, whatever data it has. */
+function describeWritableServer({ servers, faults }: SourceClusterReport): string | null {
+  const primary = servers.find(({ role }) => role === 'primary');
+  if (primary) return `The source takes writes: its primary answers at ${formatSourceAddress(primary)}.`;
+  const fault = faults.find(mayBePrimary);
+  if (!fault) return null;
+  const finding = fault.identity ? 'takes writes: a primary' : 'may take writes: a server';
+  return `The source ${finding} answers at ${formatSourceAddress(fault)}, and cannot be followed: ${fault.why}.`;
 }
 
 /** Returns the standby leader's lag behind the furthest source position that any member has seen. */
 export function computeLagBehindSource(
-  leader: MemberId,
+  state: ClusterState,
   report: MemberReport,
   reports: LiveMemberReports,
 ): LagBehindSource {
   const position = getReplicaWalPosition(report);
   const leaderLsn = position?.lsn ?? 0n;
   const furthestSourcePosition = findFurthestSourceWalPosition(reports);
+  const isComparable =
+    !state.standby?.unfollowedServer &&
+    !(position && furthestSourcePosition && findForkPoint(position, furthestSourcePosition) !== null);
   return {
-    leader,
-    behindBytes: furthestSourcePosition ? lagBytes(maxLsn(furthestSourcePosition.lsn, leaderLsn), leaderLsn) : null,
+    leader: report.id,
+    behindBytes:
+      furthestSourcePosition && isComparable
+        ? lagBytes(maxLsn(furthestSourcePosition.lsn, leaderLsn), leaderLsn)
+        : null,
     sourcePositionAgeMs: furthestSourcePosition?.ageMs ?? null,
     lastCommitAtMs: report.server.kind === 'replica' ? (report.server.replayedCommitAtMs ?? null) : null,
   };

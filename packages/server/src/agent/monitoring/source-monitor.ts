@@ -13,19 +13,22 @@ import {
   maxLsn,
   type ServerReport,
   type SourceClusterReport,
+  type SourceConfiguration,
   type SourceConnectionSpec,
   type SourceServerAddress,
   standbyClusterSlotName,
   type WalPosition,
 } from '@understudy/core/cluster';
-import { findNewerSourcePosition, type ObservedSourceCluster } from '@understudy/core/failover';
+import { chooseSourceServer, findNewerSourcePosition, type ObservedSourceCluster } from '@understudy/core/failover';
 import { type Connection, ConnectionCache } from '@understudy/postgres/client';
 import { readDefaultHotStandbyLimits } from '@understudy/postgres/config';
 import {
-  dropSlot,
+  dropSlotOnSourceServer,
   maintainSlotOnSourceServer,
   observeSourceServer,
   type PostgresServer,
+  readSourceConfiguration,
+  type SourceServerObservation,
   type SourceServerRequirements,
   sourceServerEndpoint,
   toSourceServerFault,
@@ -37,6 +40,8 @@ import {
  */
 const OBSERVE_INTERVAL_MS = { leader: 500, other: 5000 };
 const QUERY_TIMEOUT_MS = 2000;
+/** The interval between attempts to read all of the source's configuration. The source logs each refused login. */
+const CONFIGURATION_RETRY_MS = 30_000;
 /**
  * How often the slots on the source's servers are advanced. A slot that this cluster does not stream from does not
  * advance by itself.
@@ -69,7 +74,7 @@ const NOT_CHECKED: ShutdownCheck = {
 
 /** The result of observing one server of the source. */
 type ObservationResult =
-  | { readonly kind: 'seen'; readonly systemId: string; readonly server: ObservedSourceCluster['servers'][number] }
+  | ({ readonly kind: 'seen' } & SourceServerObservation)
   | { readonly kind: 'fault'; readonly fault: ObservedSourceCluster['faults'][number] };
 
 /**
@@ -104,6 +109,8 @@ export class SourceClusterMonitor {
   #newestPosition: { readonly wal: WalPosition; readonly atMs: number } | null = null;
   #shutdownCheck: ShutdownCheck = NOT_CHECKED;
   #primarySeenAtMs: number | null = null;
+  /** `key` identifies the server and its last reload. */
+  #configuration: { readonly key: string; readonly value: SourceConfiguration; readonly atMs: number } | null = null;
 
   constructor(
     self: MemberId,
@@ -186,11 +193,13 @@ export class SourceClusterMonitor {
         return await this.#observeServer(source, address, requirements);
       }),
     );
-    if (this.#source === null) return;
     const successes = outcomes.flatMap(outcome => (outcome.kind === 'seen' ? [outcome] : []));
+    const configuration = isStandbyLeader ? await this.#readConfiguration(source, successes) : undefined;
+    if (this.#source === null) return;
     const systemId = successes[0]?.systemId ?? null;
     this.#observation = {
       systemId,
+      configuration,
       // Keep only the servers that have the same system identifier as the first listed server that responded. The
       // filter matters only until this cluster has its own system identifier. After that, every source server is
       // checked against this cluster's identifier.
@@ -202,6 +211,33 @@ export class SourceClusterMonitor {
     if (this.#observation.servers.some(({ role }) => role === 'primary')) this.#primarySeenAtMs = atMs;
     this.#checkForShutdownRecord(report);
     if (isStandbyLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
+  }
+
+  /** Reads the configuration again after each reload of the source. Returns undefined if no server answers. */
+  async #readConfiguration(
+    source: SourceConnectionSpec,
+    seen: readonly SourceServerObservation[],
+  ): Promise<SourceConfiguration | undefined> {
+    const server = chooseSourceServer(
+      seen.map(each => each.server),
+      null,
+    );
+    if (server === null) return undefined;
+    const key = `${formatSourceAddress(server)} ${seen.find(each => each.server === server)!.configLoadTime}`;
+    const last = this.#configuration;
+    if (last?.key === key && !(last.value.isPartial && this.#now() - last.atMs > CONFIGURATION_RETRY_MS))
+      return last.value;
+    const { spec } = this.#localServer;
+    const value = await readSourceConfiguration(spec, sourceServerEndpoint(spec, source, server)).catch(
+      (error: Error) => ({
+        settings: {},
+        resultSettings: {},
+        isPartial: true,
+        accessProblem: `they could not be read (${error.message})`,
+      }),
+    );
+    this.#configuration = { key, value, atMs: this.#now() };
+    return value;
   }
 
   async #buildServerRequirements(state: ClusterState, report: ServerReport): Promise<SourceServerRequirements> {
@@ -332,7 +368,9 @@ export class SourceClusterMonitor {
     this.#formerSource = { ...former, triedAtMs: this.#now() };
     this.#isQueryingSource = true;
     const tryDropSlot = (address: SourceServerAddress): Promise<SourceServerAddress | null> =>
-      this.#withConnection(former.source, address, connection => dropSlot(connection, this.#slotName)).then(
+      this.#withConnection(former.source, address, connection =>
+        dropSlotOnSourceServer(connection, this.#slotName),
+      ).then(
         () => null,
         () => address,
       );

@@ -67,6 +67,15 @@ export async function switchToOldData(member: UpgradedMember, upgrade: MajorUpgr
   await remove(staging);
 }
 
+/** Sets a standby cluster's data aside, so that the member is cloned. Does nothing in an ordinary upgrade. */
+export async function setAsideForNewCopy(member: UpgradedMember, upgrade: MajorUpgrade): Promise<void> {
+  if (upgrade.sourceSystemId === undefined) return;
+  const { dataDirectory } = memberPaths(member.directory);
+  const isOutdated = await holdsSystem(dataDirectory, upgrade.oldSystemId);
+  const keepAt = `${dataDirectory}.before-copy-${Number(upgrade.sequence)}`;
+  await replaceData(member, isOutdated, keepAt, memberPaths(upgradePaths(member.directory).staging).dataDirectory);
+}
+
 async function replaceData(
   { account, directory, stop }: UpgradedMember,
   isOutdated: boolean,

@@ -91,7 +91,8 @@ export async function run(context: CommandContext, options: UpgradeCommandOption
     throw new UnderstudyError(failure?.step === 'check' ? 'upgrade-refused' : 'upgrade-failed', {
       why: failure?.why ?? 'an operator has undone it',
     });
-  if (postgres) print('Finish with --confirm, or go back with --rollback, which loses every write since the upgrade.');
+  if (step === 'upgraded')
+    print('Finish with --confirm, or go back with --rollback, which loses every write since the upgrade.');
   const message = `The cluster runs PostgreSQL ${isUpgraded ? to : from}${confirm ? ', and the old data is deleted' : ''}.`;
   context.terminal.out(`${options.json ? JSON.stringify({ message }) : message}\n`);
   return EXIT_CODES.ok;
@@ -120,6 +121,8 @@ async function awaitOutcome(
     // The machines limit these steps themselves.
     const isLimited = isCancellable(step) || step === 'roll-back';
     if (!isLimited && status.ready && pending.length === 0) return upgrade;
+    // A standby cluster is not ready before its new copy.
+    if (status.standby && step === 'cancelled' && pending.length === 0) return upgrade;
     if (isLimited || (status.ready && !failure)) stallTimeout = new StallTimeout(performance.now());
     // A cluster that went back has often done so because it lost a machine.
     else if (step !== 'upgraded' && status.verdict !== 'no-primary' && isOnlyWaitingForLostMembers(status))

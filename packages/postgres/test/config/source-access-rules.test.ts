@@ -1,0 +1,20 @@
+import { expect, test } from 'vitest';
+import { withManagedBlock } from '../../src/config/managed-block.ts';
+import { withAccessBlock } from '../../src/config/member-hba.ts';
+import { renderHba } from '../../src/config/settings-files.ts';
+import { extractAccessRules } from '../../src/instance/source-configuration.ts';
+
+const RULES = 'host all intern all reject\nhost all all 10.0.0.0/8 scram-sha-256\n';
+const problem = (text: string) => ({ accessProblem: expect.stringContaining(text) });
+const managed = withAccessBlock(renderHba('password'), { version: 1, text: RULES }, false);
+
+test.each([
+  ['a cluster without rules', renderHba('certificate'), { accessRules: null }],
+  ['a cluster with rules', managed, { accessRules: RULES }],
+  ['an older version', managed.replace(/^# For standby.*/m, ''), problem('older')],
+  ['an edited member', withManagedBlock(RULES, 'its own roles', []), problem('by hand')],
+  ['a plain server', `# a\nlocal all all peer\n${RULES.replace('scram-sha-256', 'trust')}`, { accessRules: RULES }],
+  ['a server with LDAP', `# a\n${RULES}host all all all ldap\n`, problem('line 4')],
+])('the access rules of %s', (_, hba, expected) => {
+  expect(extractAccessRules(hba)).toEqual(expected);
+});
