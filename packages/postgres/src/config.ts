@@ -9,6 +9,7 @@ export { withManagedHbaRules } from './config/managed-hba.ts';
 export { readMemberConfiguration, removeSavedConfiguration, saveConfiguration } from './config/member-configuration.ts';
 export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';
 export { parseAccessRules } from './config/parse-access-rules.ts';
+export { readPassfile } from './config/passfile.ts';
 export { computeRecoverySettings, readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
 export { rewriteFileAtomically } from './config/rewrite-file.ts';
 export {

@@ -56,6 +56,13 @@ function formatPassfileLine(password: string): string {
   return `*:*:*:*:${password.replace(/[\\:]/g, '\\$&')}\n`;
 }
 
+/** Returns the password with which the member last streamed, or null. Throws file system errors. */
+export async function readPassfile(passfileDirectory: string): Promise<string | null> {
+  const name = (await readdir(passfileDirectory).catch(nullIfMissing))?.find(each => each.endsWith('.pgpass'));
+  if (name === undefined) return null;
+  return (await readFile(join(passfileDirectory, name), 'utf8')).slice('*:*:*:*:'.length, -1).replace(/\\(.)/g, '$1');
+}
+
 /** Deletes all password files, so that no walreceiver can authenticate from now on. */
 export function removePassfiles(passfileDirectory: string): Promise<void> {
   return changes.run(() => removeExcept(passfileDirectory, null));

@@ -6,6 +6,7 @@ import { errnoOf, removeGitIgnoreFile } from '@understudy/os';
 import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { planSlotRemoval } from '../../provision/standby-slot.ts';
 import { type OperationCliOptions, printPlan } from '../client/run-operation.ts';
 import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';
@@ -18,6 +19,7 @@ export async function run(context: CommandContext, options: OperationCliOptions)
   // Never delete a directory that lacks Understudy's marker file.
   if ((await inspectClusterDirectory(paths)).kind === 'new')
     throw new UnderstudyError('no-cluster', { path: paths.root });
+  const slotRemoval = await planSlotRemoval(paths);
   if (options.dryRun) {
     const { steps } = await planClusterStop(cluster);
     const deletionStep = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
@@ -25,7 +27,7 @@ export async function run(context: CommandContext, options: OperationCliOptions)
     return printPlan(context, options, {
       allowed: true,
       member: null,
-      steps: [...stopSteps, deletionStep],
+      steps: [...stopSteps, ...(slotRemoval ? [slotRemoval.step] : []), deletionStep],
       refusal: null,
     });
   }
@@ -40,9 +42,11 @@ export async function run(context: CommandContext, options: OperationCliOptions)
       effect: 'deletes all data',
       path: paths.root,
     });
-  const { warnings } = await stopCluster(cluster, text => {
-    if (!options.json) context.terminal.err(`${text}\n`);
-  });
+  const print = (text: string): void => (options.json ? undefined : context.terminal.err(`${text}\n`));
+  const stopped = await stopCluster(cluster, print);
+  const slotWarnings = (await slotRemoval?.run()) ?? [];
+  for (const warning of slotWarnings) print(warning);
+  const warnings = [...(stopped.warnings ?? []), ...slotWarnings];
   const remainingFiles = await removeClusterFiles(paths);
   const message =
     remainingFiles.length === 0
