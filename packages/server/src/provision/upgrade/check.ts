@@ -27,6 +27,7 @@ import type { FoundInstallation, PostgresInstallation } from '../binaries.ts';
 import { requireCompatibleInstallation } from '../import-checks.ts';
 import { findInstallationWithTools } from './binaries.ts';
 import { requireSupportedConfiguration } from './settings.ts';
+import { describeWalConsumers } from './wal-consumers.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
 const MAX_PRINTED_DIFFERENCES = 10;
@@ -78,6 +79,7 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
   warnings.push(...(await requireCompatibleInstallation(primary, options, () => undefined, Error)));
   for (const id of ids) await requireSupportedConfiguration(installation, paths, id);
   if (!hasPrimary) return { installation, conversion: null, warnings };
+  warnings.push(...(await describeWalConsumers(state, primary)));
 
   const { staging } = upgradePaths(directory);
   // pg_upgrade chooses the port, and the agent writes the real settings at the first start.
