@@ -20,6 +20,7 @@ const toConninfo = (members: readonly MemberService[]): string =>
  */
 describe.runIf(has('etcd'))('a standby cluster of services', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-regions-'));
+  const canUpgrade = has('micromamba');
   const etcds: EtcdCluster[] = [];
   let east: MemberService[] = [];
   let west: MemberService[] = [];
@@ -31,7 +32,7 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     const services = await MemberServiceFactory.create(
       directory,
       eastEtcd.endpoints,
-      { provider: 'embedded' },
+      canUpgrade ? { provider: 'conda', postgresMajor: 17 } : { provider: 'embedded' },
       'postgres',
     );
     await services.useTls();
@@ -176,4 +177,29 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     expectSuccess(await demote(east, west, '--accept-data-loss'));
     await waitForRows(1002);
   });
+
+  it("G16: gives every member the source's access rules and settings", async () => {
+    const rules = join(directory, 'rules');
+    writeFileSync(rules, 'host all intern all reject\nhostssl all all all scram-sha-256\n');
+    expectSuccess(await west[0]!.operate('config', 'access', 'set', rules));
+    expectSuccess(await west[0]!.operate('config', 'set', 'timezone', 'Asia/Tokyo'));
+    const both = "select from pg_hba_file_rules where user_name = '{intern}' and current_setting('timezone') ~ 'Tokyo'";
+    for (const member of east) await until(member.name, async () => (await queryMember(member, both)).length > 0);
+  });
+
+  it.runIf(canUpgrade)(
+    'is copied again on all machines after an upgrade of its source',
+    { timeout: 300_000 },
+    async () => {
+      const upgrade = ['cluster', 'upgrade', '--postgres', '18', '--yes'] as const;
+      expect(await west[0]!.operate(...upgrade)).toMatchObject({ code: 0, stderr: expect.stringContaining('standby') });
+      await queryMember(await waitForPrimary(west), 'insert into t values (0)');
+      await east[0]!.waitForStatus('the advice', s =>
+        s.alarms.some(({ message }) => message.includes('--postgres 18')),
+      );
+      expect(await east[0]!.operate('standby', 'promote', '--yes')).toMatchObject({ code: 6 });
+      expectSuccess(await east[0]!.operate(...upgrade));
+      await waitForRows(1003);
+    },
+  );
 });
