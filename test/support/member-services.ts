@@ -89,7 +89,10 @@ export class MemberService {
   }
 }
 
-type Programs = { readonly provider: 'embedded' } | { readonly provider: 'system'; readonly binDir: string };
+type Programs =
+  | { readonly provider: 'embedded' }
+  | { readonly provider: 'system'; readonly binDir: string }
+  | { readonly provider: 'conda'; readonly postgresMajor: number };
 
 /**
  * Writes configuration files for members that all run on this machine. They resemble those of `understudy init`, by

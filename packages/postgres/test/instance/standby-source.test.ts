@@ -54,11 +54,17 @@ test('a standby leader does not synchronize logical slots from the source', () =
 
 test('classifies errors from a source server', () => {
   const at = { host: 'a.test', port: 5432 };
-  expect(toSourceServerFault(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
+  const identity = { role: 'primary', systemId: '42', major: 15 } as const;
+  expect(
+    toSourceServerFault(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15', identity)),
+  ).toEqual({
     ...at,
     code: 'other-version',
     why: 'it is PostgreSQL 15',
+    identity,
   });
+  expect(toSourceServerFault(at, new Error('unable to verify the first certificate')).code).toBe('login');
+  expect(toSourceServerFault(at, new PostgresError('query-failed', 'too many clients')).code).toBe('login');
   expect(toSourceServerFault(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
   expect(toSourceServerFault(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
 });
