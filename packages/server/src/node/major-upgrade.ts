@@ -49,8 +49,8 @@ import {
   switchToOldData,
   type UpgradedMember,
 } from '../provision/upgrade/directories.ts';
-import { checkRollback } from '../provision/upgrade/rollback-check.ts';
 import { checkNewCopy } from '../provision/upgrade/new-copy.ts';
+import { checkRollback } from '../provision/upgrade/rollback-check.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
