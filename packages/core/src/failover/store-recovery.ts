@@ -5,9 +5,9 @@
 // recovered state gets a new rule that requires a vote from every member.
 
 import { type ClusterState, isSystemOfUpgrade, type MemberId } from '../cluster/index.ts';
+import { buildStateWithNewStandbyLeader } from './model/standby-term.ts';
 import { getHighestTerm } from './model/view-queries.ts';
 import { isSameSyncQuorum } from './replication/cohort-plan.ts';
-import { buildStateWithNewStandbyLeader } from './standby/succession.ts';
 
 /**
  * The placeholder for the primary in the recovered rule. No member has this ID, so the primary's vote never arrives.

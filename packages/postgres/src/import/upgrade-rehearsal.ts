@@ -168,6 +168,7 @@ async function dump(
       if (attempt === MAX_DUMP_ATTEMPTS || signal.aborted)
         throw new Error(
           `the rehearsal cannot read the database ${login.database}: ${(error as Error).message.slice(0, 500)}`,
+          { cause: error },
         );
     }
   }

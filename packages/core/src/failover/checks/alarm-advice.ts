@@ -2,7 +2,7 @@
 
 import { type ClusterState, type MemberId, UnderstudyError } from '../../cluster/index.ts';
 import type { AlarmCode } from '../model/alarms.ts';
-import { findReplacedSource } from '../standby/new-copy.ts';
+import { findReplacedSource } from '../operations/new-copy.ts';
 import { checkOperation } from './check-operation.ts';
 import type { OperationInputs, OperationRequest } from './operation.ts';
 

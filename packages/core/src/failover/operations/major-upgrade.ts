@@ -14,7 +14,7 @@ import {
 import type { LiveMemberReports } from '../model/view.ts';
 import { canBecomePrimary, getHighestTerm } from '../model/view-queries.ts';
 import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
-import { beginNewCopy, describeNewCopy, findReplacedSource } from '../standby/new-copy.ts';
+import { beginNewCopy, describeNewCopy, findReplacedSource } from './new-copy.ts';
 import { beginTermWithReplacedData } from './restore.ts';
 
 /** Each write of the cluster state carries the warnings and the failure. */

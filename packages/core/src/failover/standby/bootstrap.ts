@@ -7,6 +7,7 @@ import { claimBootstrap, listMembersWithData } from '../election/bootstrap.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import { chooseSourceServer } from '../model/standby-source.ts';
+import { buildStateWithNewStandbyLeader } from '../model/standby-term.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -18,7 +19,6 @@ import {
 import { decideRepairAlarm } from '../replication/follow.ts';
 import { followSourceConfiguration } from './configuration.ts';
 import { createSourceCloneDecision, createUnusableSourceAlarm } from './leader.ts';
-import { buildStateWithNewStandbyLeader } from './succession.ts';
 
 /** Returns this member's next step while the standby cluster has no leader yet. */
 export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonly AgentDecision[] {

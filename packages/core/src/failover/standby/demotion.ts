@@ -17,10 +17,11 @@ import {
   walPositionToJson,
   wholeTimeline,
 } from '../../cluster/index.ts';
+import { buildStateWithNewStandbyLeader } from '../model/standby-term.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import { getActivePrimary } from '../model/view-queries.ts';
 import { getOwnWal, keepsOwnWal } from './own-wal.ts';
-import { buildStateWithNewStandbyLeader, getReplicaWalPosition } from './succession.ts';
+import { getReplicaWalPosition } from './succession.ts';
 
 /**
  * Returns the WAL that a demotion must compare with `source`: the primary's. For a cluster that is a standby already,

@@ -3,23 +3,19 @@
 // field.
 
 import {
-  type ClusterState,
   compareWalPositions,
-  type ElectionTrigger,
-  MAX_TERM_RECORDS,
   type MemberId,
   type MemberReport,
   maxLsn,
   type QuorumRule,
-  type TermRecord,
   type WalPosition,
 } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
+import { buildStateWithNewStandbyLeader } from '../model/standby-term.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
   createStateChangeDecision,
-  getHighestTerm,
   getMemberReport,
   hasForeignSystemId,
   isDiskFull,
@@ -79,38 +75,4 @@ export function decideToChangeStandbyLeader(view: AgentView, newLeader: MemberId
   const reason = `${newLeader} is now the standby leader, the server that streams from the source cluster and feeds the others, because ${cause}. This cluster stays read-only.`;
   const nextState = buildStateWithNewStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
-}
-
-/** Returns the cluster state with a new term, in which the member `primary` is the standby leader. */
-export function buildStateWithNewStandbyLeader(
-  state: ClusterState,
-  primary: MemberId,
-  trigger: ElectionTrigger,
-  reason: string,
-  wallMs: number,
-): ClusterState {
-  const timeline = Math.max(1, state.rule?.timeline ?? 1);
-  const rule: QuorumRule = {
-    term: getHighestTerm(state) + 1,
-    primary,
-    cohort: [],
-    acks: 0,
-    timeline,
-    established: true,
-    before: [],
-  };
-  const record: TermRecord = {
-    term: rule.term,
-    primary,
-    timeline,
-    trigger,
-    reason,
-    detectMs: null,
-    raisedAtMs: wallMs,
-    electedAtMs: wallMs,
-    promotedAtMs: null,
-    establishedAtMs: null,
-    lostBytes: 0,
-  };
-  return { ...state, rule, history: [...state.history, record].slice(-MAX_TERM_RECORDS) };
 }

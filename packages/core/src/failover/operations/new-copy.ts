@@ -1,10 +1,10 @@
 // A standby cluster cannot follow a source that has another system identifier, as after a major upgrade. An operator
-// then has it copied again, by the steps of operations/major-upgrade.ts. That is never automatic, because the source
+// then has it copied again, by the steps of major-upgrade.ts. That is never automatic, because the source
 // may have been replaced by an empty cluster.
 
 import type { ClusterState, SourceServerIdentity } from '../../cluster/index.ts';
+import { buildStateWithNewStandbyLeader } from '../model/standby-term.ts';
 import type { LiveMemberReports } from '../model/view.ts';
-import { buildStateWithNewStandbyLeader } from './succession.ts';
 
 /** Returns the source's primary if it has other data than this cluster, and no primary can be followed. */
 export function findReplacedSource(
