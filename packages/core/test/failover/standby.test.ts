@@ -380,6 +380,12 @@ describe('a promotion', () => {
     expect(check(writable, { ...PLAIN_PROMOTION, split: true })).toMatchObject({ kind: 'ready', loss: 'split' });
   });
 
+  test('gives the commands for the source their own --data, which the CLI leaves alone', () => {
+    expect(check(writable)).toMatchObject({
+      remedy: expect.stringMatching(/down --data SOURCE.*demote --data SOURCE/),
+    });
+  });
+
   const shutDown = source({ endsWithShutdown: true, newest: { ...newest, lsn: 1000n } });
   const identity = { role: 'primary', systemId: '43', major: 18 } as const;
 

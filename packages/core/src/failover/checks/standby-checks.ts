@@ -111,7 +111,7 @@ function formatPromotionWarnings(
     case 'none-until-shutdown':
       return [
         `The source was shut down cleanly, and its last WAL record is here: nothing is lost${loss === 'nothing-lost' ? '' : ', unless one of its servers that do not answer has taken writes since'}.`,
-        `Make sure that ${source} takes no more writes. It can come back as a standby of this cluster (\`understudy standby demote\`).`,
+        `Make sure that ${source} takes no more writes. It can come back as a standby of this cluster (\`understudy standby demote --data SOURCE\` there).`,
       ];
     case 'unknown':
       return [

@@ -44,8 +44,9 @@ const SOURCE_FAILOVER_GRACE_MS = 5_000;
 export const SOURCE_CLUSTER_LOST_ADVICE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy standby promote --accept-data-loss`. Nothing was touched.';
 
+/** Without the placeholder, the CLI would add this cluster's --data to commands that are meant for the source. */
 const WRITABLE_SOURCE_ADVICE =
-  'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy standby demote`). `--split` promotes anyway; two clusters then take writes.';
+  'Shut it down cleanly first (`understudy down --data SOURCE` there), or make it a standby (`understudy standby demote --data SOURCE`). `--split` promotes anyway; two clusters then take writes.';
 
 const UNFOLLOWED_ADVICE =
   'To keep those writes, start the source, and do what `understudy status` here advises. To give them up, add `--accept-data-loss`. Nothing was touched.';

@@ -40,7 +40,7 @@ export async function describeWalConsumers(
   const restart = `A standby server then needs a new copy. A backup tool, such as pg_receivewal or Barman, needs the programs of PostgreSQL ${to}, a new directory and a new base backup.`;
   return [
     standbys &&
-      `A standby cluster cannot follow the upgrade, which drops its slot (${standbys}). Afterwards, run \`understudy cluster upgrade --postgres ${to}\` on each standby cluster, which copies this one again.`,
+      `A standby cluster cannot follow the upgrade, which drops its slot (${standbys}). Afterwards, run \`understudy cluster upgrade --data STANDBY --postgres ${to}\` on each standby cluster, which copies this one again.`,
     slots && `The upgrade drops these physical replication slots: ${slots}. Create them again afterwards. ${restart}`,
     streams && `These clients stream WAL, and cannot follow the upgrade: ${streams}. ${restart}`,
     archivers &&
