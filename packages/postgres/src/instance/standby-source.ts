@@ -145,8 +145,10 @@ export function toSourceServerFault({ host, port }: SourceServerAddress, error: 
   const why = error instanceof Error ? error.message : String(error);
   if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why, identity: error.identity };
   // A server that has no free connection, or a certificate of another authority, runs too, and may take writes.
-  const isRefusal = error instanceof PostgresError && ['authentication-failed', 'query-failed'].includes(error.code);
-  const isLoginFailure = isRefusal || /certificate|\bSSL\b/.test(why);
+  const isLoginFailure =
+    error instanceof PostgresError
+      ? ['authentication-failed', 'query-failed'].includes(error.code)
+      : (error as NodeJS.ErrnoException).syscall !== 'open' && /certificate|\bSSL\b/.test(why);
   return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
 }
 

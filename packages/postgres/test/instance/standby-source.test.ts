@@ -52,6 +52,13 @@ test('a standby leader does not synchronize logical slots from the source', () =
   expect(config).toContain("sync_replication_slots = 'off'");
 });
 
+test('a host or a missing local file whose name mentions certificates is no sign of a running server', () => {
+  const at = { host: 'certificates.test', port: 5432 };
+  const refused = new PostgresError('connection-refused', 'certificates.test:5432: connect ECONNREFUSED');
+  const missing = Object.assign(new Error("ENOENT: open '/etc/certificates/ca.crt'"), { syscall: 'open' });
+  for (const error of [refused, missing]) expect(toSourceServerFault(at, error).code).toBe('unreachable');
+});
+
 test('classifies errors from a source server', () => {
   const at = { host: 'a.test', port: 5432 };
   const identity = { role: 'primary', systemId: '42', major: 15 } as const;
