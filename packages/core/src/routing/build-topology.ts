@@ -10,9 +10,11 @@
 import {
   areEnoughForFailover,
   type ClusterState,
+  findForkPoint,
   formatSourceHosts,
   isElectable,
   isStoppedForUpgrade,
+  isWalAncestor,
   listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
@@ -20,7 +22,9 @@ import {
   type PendingOperatorRequest,
   parseAnyApplicationName,
   type QuorumRule,
+  type SourceClusterReport,
   type StandbyClusterSpec,
+  wholeTimeline,
 } from '../cluster/index.ts';
 import { describeChangeInProgress } from '../cluster/wording/primary-change.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
@@ -141,7 +145,29 @@ function toStandbyClusterReplica(
   if (state.rule && mayHaveOtherCollations(state, report, reports.get(state.rule.primary))) return null;
   if (state.rule && listSettingsThatChangeAnswers(report, reports.get(state.rule.primary)).length > 0) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
+  const leader = state.rule && reports.get(state.rule.primary)?.server;
+  // On a branch that the leader has left, a high LSN would pass for fresh data.
+  if (leader?.kind === 'replica' && leader.receiver?.streaming && server.walEnd && !server.receiver?.streaming) {
+    if (!isWalAncestor(server.walEnd, wholeTimeline(leader))) return null;
+  }
   return toRoutableServer(state, id, server.timeline);
+}
+
+/**
+ * Returns the source's newest position in a standby leader's report. Returns null if a comparison of LSNs would prove
+ * no freshness, because the source has other data than the leader.
+ */
+export function findComparableSourcePosition({ server, source }: MemberReport): SourceClusterReport['newest'] {
+  if (!source?.newest || server.kind !== 'replica') return null;
+  const { newest, servers, faults } = source;
+  const hasPrimary = servers.some(({ role }) => role === 'primary');
+  if (!hasPrimary && faults.some(({ identity }) => identity?.role === 'primary')) return null;
+  const replayed = { timeline: server.timeline, history: server.history, lsn: server.replayLsn ?? 0n };
+  // Only a stream can have taken the leader past the last observation of the source.
+  const isComparable = server.receiver?.streaming
+    ? findForkPoint(replayed, newest) === null
+    : isWalAncestor(server.walEnd ?? replayed, newest);
+  return isComparable ? newest : null;
 }
 
 /** Returns the pending switchover, restart of the primary or major upgrade for which routers drain, or null. */

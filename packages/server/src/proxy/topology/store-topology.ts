@@ -15,6 +15,7 @@ import type {
 import {
   buildTopology,
   type DrainDeadline,
+  findComparableSourcePosition,
   findOperationRequiringDrain,
   type RoutableServer,
   type Topology,
@@ -152,10 +153,11 @@ export class StoreTopologySource implements ProxyTopologySource {
    * In a standby cluster, passes on the newest WAL position of the source cluster, as reported by the member that
    * replicates from the source.
    */
-  #emitSourceClusterPosition({ id, source }: MemberReport): void {
+  #emitSourceClusterPosition(report: MemberReport): void {
     const state = this.#versionedState?.state;
-    if (!state?.standby || state.rule?.primary !== id || !source?.newest) return;
-    this.#onSourceClusterPosition(source.newest.lsn, this.#now() - source.newest.ageMs);
+    if (!state?.standby || state.rule?.primary !== report.id) return;
+    const position = findComparableSourcePosition(report);
+    if (position) this.#onSourceClusterPosition(position.lsn, this.#now() - position.ageMs);
   }
 
   /** There is nothing to wait for: the store delivers its state as soon as it can. */
