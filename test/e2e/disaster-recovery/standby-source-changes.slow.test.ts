@@ -75,6 +75,12 @@ it("G16: has the source's access rules and settings, and names its own, also aft
   await reject(west, 'intern');
   await until('the rules', async () => (await admitsIntern(east)) === false);
   await waitForAnswer(east, 'show timezone', 'Africa/Lagos');
+
+  expectSuccess(await west.command('down'));
+  expect((await east.command('config', 'access', 'reset')).stdout).toContain("The source's access rules");
+  expect(await admitsIntern(east)).toBe(false);
+  expectSuccess(await east.command('config', 'unset', 'timezone'));
+  await waitForAnswer(east, 'show timezone', 'Africa/Lagos');
 });
 
 it('drops its slot on each server of the source when it is destroyed, or names the slot', async () => {

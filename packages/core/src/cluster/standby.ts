@@ -59,6 +59,8 @@ export interface SourceConfiguration {
   readonly resultSettings: Readonly<Record<string, string>>;
   /** True if the login could not see all settings. */
   readonly isPartial: boolean;
+  /** The `host:port` of the server that was read. Absent if that was a replica. */
+  readonly primaryAddress?: string | undefined;
 }
 
 /** Which WAL a demoted cluster had as its own, and how much of it the members may discard. */

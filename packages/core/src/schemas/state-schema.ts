@@ -85,6 +85,7 @@ const standby = z.looseObject({
       settings: z.record(z.string(), z.string()),
       resultSettings: z.record(z.string(), z.string()),
       isPartial: z.boolean(),
+      primaryAddress: z.string().optional(),
     })
     .optional(),
   unfollowedServer: z.string().optional(),

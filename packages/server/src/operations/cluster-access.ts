@@ -49,10 +49,13 @@ export class ClusterAccessController implements AccessController {
     });
   }
 
-  async #store(change: AccessChange, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
-    const { text } = change;
+  async #store(wanted: AccessChange, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
     const context = this.#context;
-    const warning = text === null ? '' : this.#check(parseAccessRules(text));
+    // A standby cluster returns to its source's rules in one step, because it would admit every role in between.
+    const sourceRules = wanted.text === null && context.state.standby?.sourceConfiguration?.accessRules;
+    const change = sourceRules ? { text: sourceRules } : wanted;
+    const { text } = change;
+    const warning = wanted.text === null ? '' : this.#check(parseAccessRules(wanted.text));
     if (text !== null) requireFeatures(['access-rules'], this.#deps.software());
     if (isDryRun) return context.buildResult(`The change is valid. Nothing was changed.${warning}`);
     await context.updateState(
@@ -72,7 +75,8 @@ export class ClusterAccessController implements AccessController {
       timeoutMs,
     );
     const absent = Object.keys(context.state.members).filter(id => !running().some(report => report.id === id));
-    const outcome = text === null ? 'The access rules were removed.' : 'The access rules apply to new connections.';
+    const subject = sourceRules ? "The source's access rules" : 'The access rules';
+    const outcome = `${subject} ${text === null ? 'were removed' : 'apply to new connections'}.`;
     const later = absent.length > 0 ? ` ${absent.join(', ')} will get the change at the next start.` : '';
     return context.buildResult(`${outcome}${later}${warning}`);
   }

@@ -3,6 +3,7 @@
 
 import {
   type ClusterState,
+  formatSourceAddress,
   listChangedSettings,
   listSettingsThatChangeAnswers,
   MAX_CLUSTER_SETTINGS,
@@ -23,7 +24,7 @@ const OWN_SETTING = /^(understudy\.|cron\.use_background_workers$)/;
 /** Returns the standby leader's change of the cluster state, if the source's configuration calls for one. */
 export function followSourceConfiguration(view: AgentView): readonly AgentDecision[] {
   const { state } = view;
-  const observed = view.local.sourceCluster?.configuration;
+  const observed = chooseConfiguration(view);
   if (observed === undefined) return [];
   const previous = state.standby!.sourceConfiguration;
   // An unreadable value keeps its record, which tells the source's values from an operator's.
@@ -47,6 +48,14 @@ export function followSourceConfiguration(view: AgentView): readonly AgentDecisi
   return [createStateChangeDecision({ ...next, standby: { ...state.standby!, sourceConfiguration: source } }, reason)];
 }
 
+/** The recorded configuration holds while its primary is down, because a replica's files may differ or be outdated. */
+function chooseConfiguration({ state, local }: AgentView): SourceConfiguration | undefined {
+  const recorded = state.standby!.sourceConfiguration;
+  const { configuration = recorded, faults = [] } = local.sourceCluster ?? {};
+  const isPrimaryDown = faults.some(fault => formatSourceAddress(fault) === recorded?.primaryAddress);
+  return isPrimaryDown && !configuration?.primaryAddress ? recorded : configuration;
+}
+
 function withUnseenSettings(observed: SourceConfiguration, previous: SourceConfiguration) {
   const unseen = Object.entries(previous.resultSettings).filter(([name]) => !(name in observed.settings));
   return {
@@ -57,7 +66,7 @@ function withUnseenSettings(observed: SourceConfiguration, previous: SourceConfi
 
 function isSameConfiguration(a: SourceConfiguration, b: SourceConfiguration): boolean {
   return (
-    (['accessRules', 'accessProblem', 'isPartial'] as const).every(key => a[key] === b[key]) &&
+    (['accessRules', 'accessProblem', 'isPartial', 'primaryAddress'] as const).every(key => a[key] === b[key]) &&
     (['settings', 'resultSettings'] as const).every(key => listChangedSettings(a[key], b[key]).length === 0)
   );
 }

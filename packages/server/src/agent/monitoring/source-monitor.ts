@@ -224,9 +224,10 @@ export class SourceClusterMonitor {
     );
     if (server === null) return undefined;
     const key = `${formatSourceAddress(server)} ${seen.find(each => each.server === server)!.configLoadTime}`;
+    const primaryAddress = server.role === 'primary' ? formatSourceAddress(server) : undefined;
     const last = this.#configuration;
     if (last?.key === key && !(last.value.isPartial && this.#now() - last.atMs > CONFIGURATION_RETRY_MS))
-      return last.value;
+      return { ...last.value, primaryAddress };
     const { spec } = this.#localServer;
     const value = await readSourceConfiguration(spec, sourceServerEndpoint(spec, source, server)).catch(
       (error: Error) => ({
@@ -237,7 +238,7 @@ export class SourceClusterMonitor {
       }),
     );
     this.#configuration = { key, value, atMs: this.#now() };
-    return value;
+    return { ...value, primaryAddress };
   }
 
   async #buildServerRequirements(state: ClusterState, report: ServerReport): Promise<SourceServerRequirements> {
