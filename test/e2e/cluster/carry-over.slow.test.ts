@@ -66,6 +66,12 @@ describe.runIf(has('micromamba'))('from PostgreSQL 15 to 18', { timeout: 400_000
     return [results].flat().at(-1)?.rows[0]?.[0];
   }
 
+  async function createDatabase(name: string, options = ''): Promise<string> {
+    await query(`CREATE DATABASE ${name} ${options}`);
+    onTestFinished(async () => void (await query(`DROP DATABASE IF EXISTS ${name}`)));
+    return Object.assign(new URL(primaryUrl), { pathname: `/${name}` }).href;
+  }
+
   async function importCopy(): Promise<[TestCluster, ProcessResult]> {
     const copy = await TestCluster.prepare();
     onTestFinished(() => copy.destroy());
@@ -91,6 +97,13 @@ describe.runIf(has('micromamba'))('from PostgreSQL 15 to 18', { timeout: 400_000
       code: 0,
       stderr: 'Checking and rehearsing…\nnothing was done (--dry-run)\n',
     });
+  });
+
+  it('a name that is not UTF-8 does not prevent an upgrade', async () => {
+    const url = await createDatabase('legacy', "TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'");
+    await query(`DO $$ BEGIN EXECUTE format('CREATE TABLE %I (v tsvector)', E'caf\\xe9'); END $$`, url);
+    const result = await cluster.command(...UPGRADE, '--dry-run');
+    expect(result).toMatchObject({ code: 0, stderr: expect.stringContaining('.v (database legacy)') });
   });
 
   it.each([

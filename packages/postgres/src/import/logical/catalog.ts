@@ -32,6 +32,15 @@ export async function queryColumn(endpoint: Endpoint, sql: string, signal?: Abor
   return (await runStatements(endpoint, [sql], signal)).map(row => Object.values(row)[0] ?? '');
 }
 
+/**
+ * Runs a large catalog query whose names are only compared and shown. Those in a SQL_ASCII database need not be UTF-8,
+ * and then get replacement characters.
+ */
+export function describeObjects(endpoint: Endpoint, sql: string, signal: AbortSignal): Promise<readonly QueryRow[]> {
+  const encoding = "SELECT set_config('client_encoding', 'SQL_ASCII', false) WHERE getdatabaseencoding() = 'SQL_ASCII'";
+  return runStatements(endpoint, ['SET jit = off', encoding, sql], signal);
+}
+
 export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{template1,${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
 
 /**

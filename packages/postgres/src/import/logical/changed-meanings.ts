@@ -2,7 +2,7 @@
 
 import { type CopyDifference, haveSameStemmers, type OperatorUses } from '@understudy/core/import';
 import type { Endpoint } from '../../client/connection.ts';
-import { runStatements } from './catalog.ts';
+import { describeObjects } from './catalog.ts';
 import { formatObjectName } from './object-facts.ts';
 
 /** The parsed expressions of users' objects. A view stands for its rule, and a column for its default. */
@@ -28,7 +28,7 @@ const OPERATORS_SQL = `SELECT type || ' ' || identity AS object, own, builtin FR
 
 /** Throws the errors of withConnection. */
 export async function readOperatorUses(database: Endpoint, signal: AbortSignal): Promise<OperatorUses> {
-  const rows = await runStatements(database, ['SET jit = off', OPERATORS_SQL], signal);
+  const rows = await describeObjects(database, OPERATORS_SQL, signal);
   return new Map(
     rows.map(({ object, own, builtin }) => [
       formatObjectName(object ?? '', database.database),
@@ -85,7 +85,7 @@ export async function findOutdatedLexemes(
   signal: AbortSignal,
 ): Promise<readonly CopyDifference[]> {
   if (haveSameStemmers(from, to)) return [];
-  const rows = await runStatements(database, ['SET jit = off', buildTextSearchSql(from < 18 && to >= 18)], signal);
+  const rows = await describeObjects(database, buildTextSearchSql(from < 18 && to >= 18), signal);
   return Object.entries(keepsFiles ? REPAIRS : { column: REPAIRS.column })
     .map(([kind, repair]) => ({
       change: `a text search can miss old rows, because PostgreSQL ${to} stems or folds some words differently from ${from}. On the new version, ${repair}`,

@@ -3,7 +3,7 @@
 
 import { OBJECT_EXISTS, type ObjectFacts } from '@understudy/core/import';
 import type { Endpoint } from '../../client/connection.ts';
-import { runStatements, USER_DATABASES_SQL } from './catalog.ts';
+import { describeObjects, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { MANAGED_ROLES_PATTERN } from './roles.ts';
 
 const roleName = (oid: string): string => `CASE ${oid} WHEN 0 THEN 'PUBLIC' ELSE pg_get_userbyid(${oid})::text END`;
@@ -214,7 +214,7 @@ async function readFacts(
   signal: AbortSignal,
 ): Promise<ObjectFacts> {
   const factsByObject = new Map<string, readonly string[]>();
-  for (const { object, facts } of await runStatements(endpoint, ['SET jit = off', sql], signal)) {
+  for (const { object, facts } of await describeObjects(endpoint, sql, signal)) {
     const name = formatObjectName(object!, database);
     const present = (JSON.parse(facts!) as (string | null)[]).filter(fact => fact !== null);
     if (present.length > 0) factsByObject.set(name, [...(factsByObject.get(name) ?? []), ...present]);
