@@ -106,6 +106,30 @@ describe.runIf(has('micromamba'))('from PostgreSQL 15 to 18', { timeout: 400_000
     expect(result).toMatchObject({ code: 0, stderr: expect.stringContaining('.v (database legacy)') });
   });
 
+  it('lexemes are found in composite types, behind functions, and in single partitions', async () => {
+    await query(
+      `CREATE DOMAIN vector AS tsvector; CREATE TYPE pair AS (v vector[]); CREATE TABLE t (body text, nested pair);
+      CREATE FUNCTION typed(text) RETURNS vector IMMUTABLE RETURN to_tsvector('english', $1);
+      CREATE FUNCTION words(text) RETURNS text[] IMMUTABLE LANGUAGE sql
+        AS $$SELECT tsvector_to_array(to_tsvector('english', $1))$$;
+      CREATE INDEX typed ON t USING gin (typed(body)); CREATE INDEX words ON t USING gin (words(body));
+      CREATE MATERIALIZED VIEW terms AS SELECT lexeme FROM t, unnest(to_tsvector('english', body));
+      CREATE MATERIALIZED VIEW lengths AS SELECT length(body) FROM t;
+      CREATE TABLE p (body text, v tsvector) PARTITION BY LIST (body); CREATE TABLE p1 PARTITION OF p DEFAULT;
+      CREATE INDEX own ON p1 USING gin (to_tsvector('english', body))`,
+      await createDatabase('lexemes'),
+    );
+    expectSuccess(await cluster.command(...UPGRADE, '--dry-run'));
+    expect([...listObjects(join(cluster.data, 'log/upgrade-differences.txt'))].sort()).toEqual([
+      'column public.p.v',
+      'column public.t.nested',
+      'index public.own',
+      'index public.typed',
+      'index public.words',
+      'materialized view public.terms',
+    ]);
+  });
+
   it.each([
     ['CREATE VIEW v AS SELECT wal_write FROM pg_stat_wal', 'DROP VIEW v', 'VIEW public.v in the database postgres'],
     ['ALTER ROLE shop SET force_parallel_mode = off', 'ALTER ROLE shop RESET ALL', 'a setting of "shop"'],

@@ -37,16 +37,20 @@ export async function readOperatorUses(database: Endpoint, signal: AbortSignal):
   );
 }
 
+const callsSql = (tree: string, functions: string): string =>
+  `EXISTS (SELECT FROM regexp_matches(${tree}::text, 'funcid ([0-9]+) ', 'g') id WHERE id[1]::oid IN (${functions}))`;
+
 /**
  * Builds the condition that an expression may depend on a changed dictionary: it names one, computes its configuration,
  * or gets its lexemes from a user's function. 3734 is regconfig, 3769 regdictionary, 3614 tsvector and 3615 tsquery.
  */
-const mayStemSql = (
-  tree: string,
-  relation: string,
-): string => `(CASE WHEN ${tree}::text ~ 'type (3734|3769|361[45]) ' THEN
-    ${tree}::text ~ '(var|result)type 3734 |type 3769 |:funcid [0-9]{5,} :funcresulttype 361[45] '
+const mayStemSql = (tree: string, relation: string): string => `(${callsSql(tree, 'TABLE functions')}
+  OR CASE WHEN ${tree}::text ~ 'type (3734|3769) ' THEN ${tree}::text ~ '(var|result)type 3734 |type 3769 '
     OR EXISTS (SELECT FROM configurations WHERE strpos(pg_get_expr(${tree}, ${relation}), constant) > 0) END)`;
+
+/** The built-in functions that return lexemes as text. */
+const TO_TEXT_SQL = `SELECT oid FROM pg_proc
+  WHERE proname IN ('tsvector_to_array', 'ts_stat', 'ts_lexize') OR oid = 'unnest(tsvector)'::regprocedure`;
 
 /** With a locale provider other than libc, PostgreSQL 18 also changes how text search and pg_trgm fold case. */
 const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE folding (differs) AS (
@@ -55,13 +59,26 @@ const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE foldi
     SELECT DISTINCT format('%L::regconfig', mapcfg::regconfig) FROM folding, pg_ts_config_map
       JOIN pg_ts_dict d ON d.oid = mapdict JOIN pg_ts_template t ON t.oid = dicttemplate
     WHERE tmplname IN ('snowball', 'thesaurus') OR differs
+  ), parts (whole, part) AS MATERIALIZED (
+    SELECT oid, unnest(ARRAY[typbasetype, typelem]) FROM pg_type
+    UNION ALL SELECT reltype, atttypid FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE reltype <> 0 AND attnum > 0
   ), types (id) AS (
-    VALUES (3614::oid), (3615) UNION SELECT oid FROM pg_type, types WHERE id IN (typbasetype, typelem)
-  ) SELECT CASE WHEN relkind = 'm' THEN 'view' WHEN attgenerated = 's' THEN 'generated' ELSE 'column' END AS kind,
-      format('column %s.%I', c.oid::regclass, attname) AS object
+    VALUES (3614::oid), (3615) UNION SELECT whole FROM parts JOIN types ON id = part
+  ), functions AS (
+    SELECT oid FROM pg_proc WHERE oid >= 16384 AND (prorettype IN (TABLE types)
+      OR prosrc ~* 'to_tsvector|to_tsquery|ts_lexize' OR prosqlbody::text ~ 'type (3734|3769) ')
+  ), columns AS (
+    SELECT c.oid AS relation, attname,
+      CASE WHEN relkind = 'm' THEN 'view' WHEN attgenerated = 's' THEN 'generated' ELSE 'column' END AS kind
     FROM pg_class c JOIN pg_attribute ON attrelid = c.oid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
-    WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence <> 't' AND NOT relispartition
+    WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence <> 't'
       AND CASE attgenerated WHEN '' THEN atttypid IN (TABLE types) WHEN 's' THEN ${mayStemSql('adbin', 'adrelid')} END
+  ) SELECT kind, format('column %s.%I', relation::regclass, attname) AS object FROM columns c
+    WHERE NOT EXISTS (SELECT FROM columns root
+      WHERE root.relation = nullif(pg_partition_root(c.relation)::oid, c.relation) AND root.attname = c.attname)
+  UNION ALL SELECT 'view', 'materialized view ' || ev_class::regclass FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class
+    WHERE CASE WHEN relkind = 'm' AND c.oid NOT IN (SELECT relation FROM columns)
+      THEN ${callsSql('ev_action', `TABLE functions UNION ${TO_TEXT_SQL}`)} END
   UNION ALL SELECT 'index', 'index ' || c.oid::regclass FROM folding, pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE relpersistence <> 't' AND NOT relispartition
       AND (${mayStemSql('indexprs', 'indrelid')} OR ${mayStemSql('indpred', 'indrelid')}
