@@ -1,7 +1,7 @@
 // Each thing that PostgreSQL's own tools change without a word is carried over, refused, or named with a repair that
 // works: in a major upgrade, and in a logical import.
 
-import { readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
@@ -128,6 +128,22 @@ describe.runIf(has('micromamba'))('from PostgreSQL 15 to 18', { timeout: 400_000
       'index public.words',
       'materialized view public.terms',
     ]);
+  });
+
+  it('roles and databases may come and go during a rehearsal, which leaves no outdated list', async () => {
+    onTestFinished(async () => void (await query('DROP ROLE late')));
+    await createDatabase('dropped');
+    const url = await createDatabase('kept');
+    const holder = new pg.Client(primaryUrl);
+    await holder.connect();
+    await holder.query('BEGIN; LOCK b');
+    const dryRun = cluster.command(...UPGRADE, '--dry-run');
+    await until('a waiting dump', () => query('SELECT 1 FROM pg_locks WHERE NOT granted').then(Boolean), 200_000);
+    await query('DROP DATABASE dropped');
+    await query('CREATE ROLE late; CREATE SCHEMA AUTHORIZATION late', url);
+    await holder.end();
+    expect(await dryRun).toMatchObject({ code: 0, stderr: expect.not.stringContaining('Warning') });
+    expect(existsSync(join(cluster.data, 'log/upgrade-differences.txt'))).toBe(false);
   });
 
   it.each([

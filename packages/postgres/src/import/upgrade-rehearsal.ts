@@ -85,19 +85,26 @@ export async function rehearseUpgrade(
   format: DataDirectoryFormat,
 ): Promise<readonly CopyDifference[]> {
   const { target, installUser, signal } = options;
+  const before = await readServerFacts(original, signal);
+  const databases = await queryColumn(original, DATABASES_SQL, signal);
   const undumped = await readUndumpedState(original, signal);
   const programs = new DumpProgramRunner(target.provider.binDirectory, signal, target.account);
   return await withScratchServer(options, format, async scratch => {
     const rehearsal = { ...options, original, scratch, programs };
-    const before = await readServerFacts(original, signal);
     const open = [...undumped.databases.keys()];
-    const closed = (await queryColumn(original, DATABASES_SQL, signal)).filter(name => !open.includes(name));
+    const closed = databases.filter(name => !open.includes(name));
     // The dump leaves out CREATE ROLE for its current user.
     const args = [...DUMP_ARGS, '--roles-only', `--role=${installUser}`, `--database=${open[0]}`];
     await restore(rehearsal, scratch, await dump(rehearsal, 'pg_dumpall', original, args), 'the roles');
     const differences: CopyDifference[] = [];
-    for (const [database, statements] of undumped.databases)
-      differences.push(...(await rehearseDatabase(rehearsal, database, statements)));
+    for (const [database, statements] of undumped.databases) {
+      try {
+        differences.push(...(await rehearseDatabase(rehearsal, database, statements)));
+      } catch (error) {
+        // A client may have dropped the database.
+        if ((await queryColumn(original, DATABASES_SQL, signal)).includes(database)) throw error;
+      }
+    }
     await restore(rehearsal, scratch, Buffer.from(undumped.server.join(';')), 'the settings of ALTER ROLE ALL');
     const unrehearsed = closed.map(name => `database ${name}`);
     const after = new Map(
@@ -124,6 +131,7 @@ async function rehearseDatabase(
   const before = await readDatabaseFacts(original, false, signal);
   const exists = database === 'template1' || database === 'postgres';
   const script = await dump(rehearsal, 'pg_dump', original, [...SCHEMA_ARGS, ...(exists ? ['--clean'] : [])]);
+  await addNewRoles(rehearsal);
   const [after, operators] = [
     await readDatabaseFacts(original, false, signal),
     await readOperatorUses(original, signal),
@@ -139,6 +147,15 @@ async function rehearseDatabase(
     ...(await findOutdatedLexemes(original, versions, signal)),
     ...compareUnchanged(before, after, await readDatabaseFacts(copy, false, signal)),
   ];
+}
+
+/** A database's dump may name roles that were created after the dump of the roles. */
+async function addNewRoles({ original, scratch, signal }: Rehearsal): Promise<void> {
+  const sql = `SELECT rolname, format('SELECT binary_upgrade_set_next_pg_authid_oid(%s); CREATE ROLE %I', oid, rolname)
+    FROM pg_roles WHERE oid >= 16384`;
+  const known = new Set(await queryColumn(scratch, 'SELECT rolname FROM pg_roles', signal));
+  const added = (await runStatements(original, [sql], signal)).filter(({ rolname }) => !known.has(rolname!));
+  for (const { format } of added) await runStatements(scratch, [format!], signal);
 }
 
 /** Clients go on working, so only the objects that were the same before and after the dump are compared. */

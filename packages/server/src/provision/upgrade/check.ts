@@ -6,7 +6,7 @@ import { type ClusterState, type MemberId, type PostgresSettings, withoutResets 
 import { listFallbackCandidates } from '@understudy/core/failover';
 import { type CopyDifference, formatNameList } from '@understudy/core/import';
 import { isAccessible, makePrivateDirectory } from '@understudy/os';
-import { lstat, stat, writeFile } from '@understudy/os/fs';
+import { lstat, rm, stat, writeFile } from '@understudy/os/fs';
 import { type Credentials, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS, validateSettings } from '@understudy/postgres/config';
 import {
@@ -108,6 +108,7 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
 
 /** Writes every difference to `file`, and returns a summary. */
 async function recordDifferences(differences: readonly CopyDifference[], file: string): Promise<readonly string[]> {
+  await rm(file, { force: true });
   if (differences.length === 0) return [];
   const lines = differences.flatMap(({ change, objects }) => objects.map(object => `${object}: ${change}\n`));
   await writeFile(file, lines.join(''), { mode: 0o600 });
