@@ -204,3 +204,19 @@ describe.runIf(has('micromamba'))('from PostgreSQL 15 to 18', { timeout: 400_000
     expect(await query(SEARCH_SQL)).toBe('1111111');
   });
 });
+
+describe.runIf(has('micromamba'))('from PostgreSQL 17 to 18', { timeout: 400_000 }, () => {
+  it("the default locale causes no warning, and a partition's own generation expression does", async () => {
+    const cluster = await TestCluster.prepare();
+    onTestFinished(() => cluster.destroy());
+    expectSuccess(await cluster.up('--provider', 'conda', '--postgres', '17', '--replicas', '0'));
+    const client = new pg.Client((await cluster.command('url', '--role', 'primary')).stdout.trim());
+    await client.connect();
+    await client.query(`${ORDINARY};
+      CREATE TABLE p (body text, v tsvector GENERATED ALWAYS AS (to_tsvector('simple', body)) STORED) PARTITION BY LIST (body);
+      CREATE TABLE p1 PARTITION OF p (v GENERATED ALWAYS AS (to_tsvector('german', body)) STORED) DEFAULT`);
+    await client.end();
+    expectSuccess(await cluster.command(...UPGRADE, '--dry-run'));
+    expect([...listObjects(join(cluster.data, 'log/upgrade-differences.txt'))]).toEqual(['column public.p1.v']);
+  });
+});

@@ -52,9 +52,14 @@ const mayStemSql = (tree: string, relation: string): string => `(${callsSql(tree
 const TO_TEXT_SQL = `SELECT oid FROM pg_proc
   WHERE proname IN ('tsvector_to_array', 'ts_stat', 'ts_lexize') OR oid = 'unnest(tsvector)'::regprocedure`;
 
-/** With a locale provider other than libc, PostgreSQL 18 also changes how text search and pg_trgm fold case. */
+/**
+ * From PostgreSQL 18 on, text search and pg_trgm fold case with the database's locale provider instead of LC_CTYPE. In a
+ * new cluster's default locale, both use Unicode's simple case mapping.
+ */
 const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE folding (differs) AS (
-    SELECT ${reaches18} AND to_jsonb(d) ->> 'datlocprovider' <> 'c' FROM pg_database d WHERE datname = current_database()
+    SELECT ${reaches18} AND CASE j ->> 'datlocprovider' WHEN 'i' THEN true
+      WHEN 'b' THEN j ->> 'datlocale' = 'C' OR datctype !~* '^(C|en_US)[.]UTF-?8$' END
+    FROM pg_database d, to_jsonb(d) j WHERE datname = current_database()
   ), configurations (constant) AS (
     SELECT DISTINCT format('%L::regconfig', mapcfg::regconfig) FROM folding, pg_ts_config_map
       JOIN pg_ts_dict d ON d.oid = mapdict JOIN pg_ts_template t ON t.oid = dicttemplate
