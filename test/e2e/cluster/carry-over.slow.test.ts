@@ -213,7 +213,8 @@ describe.runIf(has('micromamba'))('from PostgreSQL 17 to 18', { timeout: 400_000
     const client = new pg.Client((await cluster.command('url', '--role', 'primary')).stdout.trim());
     await client.connect();
     await client.query(`${ORDINARY};
-      CREATE TABLE p (body text, v tsvector GENERATED ALWAYS AS (to_tsvector('simple', body)) STORED) PARTITION BY LIST (body);
+      CREATE TABLE p (body text, v tsvector GENERATED ALWAYS AS (to_tsvector('simple', body)) STORED)
+        PARTITION BY LIST (body);
       CREATE TABLE p1 PARTITION OF p (v GENERATED ALWAYS AS (to_tsvector('german', body)) STORED) DEFAULT`);
     await client.end();
     expectSuccess(await cluster.command(...UPGRADE, '--dry-run'));

@@ -53,8 +53,8 @@ const TO_TEXT_SQL = `SELECT oid FROM pg_proc
   WHERE proname IN ('tsvector_to_array', 'ts_stat', 'ts_lexize') OR oid = 'unnest(tsvector)'::regprocedure`;
 
 /**
- * From PostgreSQL 18 on, text search and pg_trgm fold case with the database's locale provider instead of LC_CTYPE. In a
- * new cluster's default locale, both use Unicode's simple case mapping.
+ * From PostgreSQL 18 on, text search and pg_trgm fold case with the database's locale provider instead of LC_CTYPE. In
+ * a new cluster's default locale, both use Unicode's simple case mapping.
  */
 const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE folding (differs) AS (
     SELECT ${reaches18} AND CASE j ->> 'datlocprovider' WHEN 'i' THEN true
@@ -66,7 +66,8 @@ const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE foldi
     WHERE tmplname IN ('snowball', 'thesaurus') OR differs
   ), parts (whole, part) AS MATERIALIZED (
     SELECT oid, unnest(ARRAY[typbasetype, typelem]) FROM pg_type
-    UNION ALL SELECT reltype, atttypid FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE reltype <> 0 AND attnum > 0
+    UNION ALL SELECT reltype, atttypid FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+      WHERE reltype <> 0 AND attnum > 0
   ), types (id) AS (
     VALUES (3614::oid), (3615) UNION SELECT whole FROM parts JOIN types ON id = part
   ), functions AS (
@@ -81,7 +82,8 @@ const buildTextSearchSql = (reaches18: boolean): string => `WITH RECURSIVE foldi
   ) SELECT kind, format('column %s.%I', relation::regclass, attname) AS object FROM columns c
     WHERE NOT EXISTS (SELECT FROM columns root
       WHERE root.relation = nullif(pg_partition_root(c.relation)::oid, c.relation) AND root.attname = c.attname)
-  UNION ALL SELECT 'view', 'materialized view ' || ev_class::regclass FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class
+  UNION ALL SELECT 'view', 'materialized view ' || ev_class::regclass
+    FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class
     WHERE CASE WHEN relkind = 'm' AND c.oid NOT IN (SELECT relation FROM columns)
       THEN ${callsSql('ev_action', `TABLE functions UNION ${TO_TEXT_SQL}`)} END
   UNION ALL SELECT 'index', 'index ' || c.oid::regclass FROM folding, pg_index JOIN pg_class c ON c.oid = indexrelid
