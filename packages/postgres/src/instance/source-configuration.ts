@@ -24,7 +24,8 @@ import { validateSettings } from '../config/validate.ts';
 import { preferSuperuser } from './standby-source.ts';
 
 const OPTIONS = { timeoutMs: 5000 };
-const HBA_SQL = "SELECT encode(pg_read_binary_file(current_setting('hba_file')), 'hex') AS hba";
+const HBA_SQL =
+  "SELECT pg_catalog.encode(pg_catalog.pg_read_binary_file(pg_catalog.current_setting('hba_file')), 'hex') AS hba";
 
 /** `streaming` has the replication login, which sees only some settings. Throws connection errors. */
 export async function readSourceConfiguration(spec: ServerSpec, streaming: Endpoint): Promise<SourceConfiguration> {
