@@ -12,7 +12,10 @@ it.runIf(has('micromamba'))('a major upgrade keeps rows, clients and tokens, and
   const read = "SELECT current_setting('server_version_num')::int / 10000 AS major, sum(id)::int FROM t";
   const [client, laterClient] = [cluster.client(), cluster.client()];
   await client.connect();
-  await client.query('CREATE TABLE t AS SELECT generate_series(1, 100) AS id');
+  await client.query('CREATE TABLE t (id int)');
+  // The router must prove that such a commit has survived, or else close the client.
+  await client.query('SET synchronous_commit = local');
+  for (const sql of ['BEGIN', 'INSERT INTO t SELECT generate_series(1, 100)', 'COMMIT']) await client.query(sql);
   const showToken = async () => (await client.query('SHOW understudy.token')).rows[0]['understudy.token'];
   const oldToken = await showToken();
 

@@ -29,6 +29,9 @@ import {
 import { describeChangeInProgress } from '../cluster/wording/primary-change.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
+/** pg_upgrade keeps the status of every transaction and assigns no ID again, so all IDs lie below the boundary. */
+const XID_BOUNDARY_OF_UPGRADE = String(2n ** 64n - 1n);
+
 /**
  * The time by which the router must finish draining the primary for the operation `intentId`, such as a switchover.
  * `untilMs` is on the router's monotonic clock and is set when the router first sees the operation.
@@ -68,6 +71,7 @@ export function buildTopology(
     ...systems,
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
+    ...(state.history.at(-1)?.trigger === 'upgrade' ? { xidBoundary: XID_BOUNDARY_OF_UPGRADE } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.firstOpenXid ? { firstOpenXid: report.firstOpenXid } : {}),
     ...(state.crashRestart ? { crashRestart: state.crashRestart } : {}),
