@@ -65,6 +65,10 @@ export class CatalogSnapshot implements CatalogLookup {
     return snapshot;
   }
 
+  forAnyRole(): CatalogLookup {
+    return new CatalogSnapshot(this.#graph, null);
+  }
+
   get index(): CatalogIndex {
     return this.#graph.index;
   }
@@ -82,7 +86,6 @@ export class CatalogSnapshot implements CatalogLookup {
     return this.#getEffects('d').sideEffects;
   }
 
-  /** True if DDL fires event triggers, which may run further DDL. */
   get hasEventTriggers(): boolean {
     return this.#graph.index.getDependencies('d').length > 0;
   }

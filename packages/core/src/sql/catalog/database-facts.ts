@@ -37,6 +37,8 @@ export interface CatalogLookup {
   getLookupKeys(schema: string | null, name: string): readonly (readonly string[])[];
   /** Returns a lookup that finds only the functions on this search path, or null if the path cannot be interpreted. */
   withSearchPath(value: string): CatalogLookup | null;
+  /** Returns a lookup that finds the objects of all schemas, whichever role can use them. */
+  forAnyRole(): CatalogLookup;
   /** The effects that any statement may have through implicit casts. */
   readonly implicitCastEffects: TransitiveEffects;
   /**
@@ -46,6 +48,8 @@ export interface CatalogLookup {
   readonly worstSideEffect: SideEffectLevel;
   /** The session side effects that any DDL may have through event triggers. */
   readonly ddlSideEffects: SideEffectLevel;
+  /** True if DDL may fire event triggers, which may run further DDL. */
+  readonly hasEventTriggers: boolean;
 }
 
 /** The effects of reading a relation, and the side effects of writing to it. */
@@ -92,9 +96,11 @@ export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   mayRewriteWrite: () => false,
   getLookupKeys: () => [],
   withSearchPath: () => null,
+  forAnyRole: () => EMPTY_CATALOG_LOOKUP,
   implicitCastEffects: NO_EFFECTS,
   worstSideEffect: 'nothing',
   ddlSideEffects: 'nothing',
+  hasEventTriggers: false,
 };
 export const NO_FUNCTION_OVERRIDES: FunctionRoutingOverrides = { allow: new Set(), deny: new Set() };
 

@@ -60,12 +60,20 @@ export class LatestCatalogLookup implements CatalogLookup {
     return this.snapshot?.withSearchPath(value) ?? null;
   }
 
+  forAnyRole(): CatalogLookup {
+    return this.snapshot?.forAnyRole() ?? this;
+  }
+
   get implicitCastEffects(): TransitiveEffects {
     return this.snapshot?.implicitCastEffects ?? NO_EFFECTS;
   }
 
   get worstSideEffect(): SideEffectLevel {
     return this.snapshot?.worstSideEffect ?? 'state';
+  }
+
+  get hasEventTriggers(): boolean {
+    return this.snapshot?.hasEventTriggers ?? true;
   }
 
   get ddlSideEffects(): SideEffectLevel {

@@ -70,6 +70,10 @@ export function buildParsedQuery(tree: PartialTree, hints: RoutingHints, context
     unknownFunctions: collect(classified, each => each.unknownFunctions, toQualifiedName),
     unknownRelations: collect(classified, each => each.unknownRelations, String),
     sideEffects,
+    knownSideEffects:
+      sideEffects === 'state' && unloggedData.unknownNames.length > 0 && !context.ignoresMissingNames
+        ? buildParsedQuery(tree, NO_HINTS, { ...context, ignoresMissingNames: true }).sideEffects
+        : sideEffects,
     helperCalls: sideEffects === 'unknown' ? findHelperCalls(tree, functions, context) : null,
     hasReturning: walked.some(({ references }) => references.hasReturning),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
@@ -179,6 +183,7 @@ export function buildUnknownQuery(code: ClassificationReasonCode, hints: Routing
     unknownFunctions: [],
     unknownRelations: [],
     sideEffects: 'unknown',
+    knownSideEffects: 'unknown',
     helperCalls: null,
     hasReturning: true,
     dependsOnTime: false,

@@ -257,6 +257,7 @@ function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {
   return {
     ...redirectToPrimary(parsed, 'parser-failed'),
     sideEffects: maxSideEffectLevel(parsed.sideEffects, 'state'),
+    knownSideEffects: maxSideEffectLevel(parsed.sideEffects, 'state'),
   };
 }
 

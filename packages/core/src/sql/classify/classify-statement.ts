@@ -37,7 +37,7 @@ import {
 } from './collect-references.ts';
 import { definesHiddenState, getDdlSideEffects, involvesOnlyStatelessObjects } from './ddl-side-effects.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
-import { isPlainTableDdl } from './plain-table-ddl.ts';
+import { isPlainTableDdl, onlySwitchesTriggers } from './plain-table-ddl.ts';
 import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
 import { isCallOf, type TemporaryFunction } from './temporary-function.ts';
 
@@ -80,7 +80,15 @@ export interface ClassificationContext {
   readonly temporaryFunction?: TemporaryFunction;
   /** See `ParsedQuery.helperCalls`. */
   readonly knowsHelperArguments?: boolean;
+  /** See `ParsedQuery.knownSideEffects`. */
+  readonly ignoresMissingNames?: boolean;
 }
+
+const getSideEffectsOfMissingName = (context: ClassificationContext): SideEffectLevel =>
+  context.ignoresMissingNames ? 'nothing' : 'state';
+
+const resolveReferences = (references: StatementReferences, context: ClassificationContext): ReferencedObjectEffects =>
+  resolveReferencedObjectEffects(references, context.facts, getSideEffectsOfMissingName(context));
 
 const reason = (code: ClassificationReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
 
@@ -102,7 +110,12 @@ export function classifyStatement(
     statement: {
       ...statement,
       ...(isPlainTableDdl(type, fields) && { isPlainTableDdl: true }),
-      ...(type === 'CreateFunctionStmt' && definesHiddenState(fields, context.facts) && { definesHiddenState: true }),
+      ...(statement.isStatelessDdl &&
+        onlySwitchesTriggers(type, fields) &&
+        !context.facts.hasEventTriggers && { keepsCatalog: true }),
+      ...(type === 'CreateFunctionStmt' &&
+        !statement.isStatelessDdl &&
+        definesHiddenState(fields, context.facts) && { definesHiddenState: true }),
       ...((type === 'DropStmt' || fields['replace'] === true) && { mayRemoveCode: true }),
     },
   };
@@ -161,15 +174,20 @@ function classifyUtility(
   if (
     statement.kind === 'write' &&
     statement.reason.code === 'ddl' &&
-    involvesOnlyStatelessObjects(type, fields, facts)
-  ) {
-    const { effects, functions, sideEffects } = classifyCalls(references, context);
-    if (effects.length === 0 && sideEffects === 'nothing')
-      return {
-        ...classified,
-        statement: { ...statement, isStatelessDdl: true },
-        functions: type === 'AlterTableStmt' ? functions : [],
-      };
+    isStatelessCommand(type, fields, references, context)
+  )
+    return {
+      ...classified,
+      statement: { ...statement, isStatelessDdl: true },
+      functions: type === 'AlterTableStmt' ? classifyCalls(references, context).functions : [],
+    };
+  if (statement.kind === 'utility' && isStatelessCommand(type, fields, references, context)) return classified;
+  if (type === 'CreateStmt' && statement.kind === 'session' && statement.effect.kind === 'temporary-object') {
+    // With IF NOT EXISTS, or with LIKE and another temporary table, the text does not show the definition.
+    const isShown = !fields['if_not_exists'] && knowsRelations(collectReferences({ ...fields, relation: null }), facts);
+    if (!isShown || !isStatelessCommand(type, fields, references, context)) return classified;
+    const statelessTable = getTextField(getRecordField(fields, 'relation') ?? {}, 'relname');
+    return toClassifiedStatement({ ...statement, effect: { ...statement.effect, statelessTable } });
   }
   // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default
   // for the existing rows, and EXECUTE evaluates its arguments.
@@ -218,6 +236,29 @@ function classifyUtility(
   }
 }
 
+/** Returns true if a command neither runs nor defines code with session side effects. */
+function isStatelessCommand(
+  type: string,
+  fields: ParseNode,
+  references: StatementReferences,
+  context: ClassificationContext,
+): boolean {
+  if (!involvesOnlyStatelessObjects(type, fields, context.facts)) return false;
+  if (RUNS_CODE_OF_RELATIONS.has(type) && !knowsRelations(references, context.facts)) return false;
+  // A migration may use a function that it has just created, just as it may use a new table.
+  const { effects, sideEffects } = classifyCalls(references, {
+    ...context,
+    ignoresMissingNames: ONLY_STORES_CALLS.has(type),
+  });
+  return effects.length === 0 && sideEffects === 'nothing';
+}
+
+const knowsRelations = ({ relations, writtenRelations }: StatementReferences, facts: CatalogLookup): boolean =>
+  [...relations, ...writtenRelations].every(({ schema, name }) => facts.getRelationEffects(schema, name) !== null);
+
+const RUNS_CODE_OF_RELATIONS: ReadonlySet<string> = new Set(['TruncateStmt', 'RefreshMatViewStmt']);
+const ONLY_STORES_CALLS: ReadonlySet<string> = new Set(['ViewStmt', 'CreatePolicyStmt', 'CreateFunctionStmt']);
+
 /**
  * Returns the session effects to attribute to a PREPARE. A later EXECUTE names the prepared statement but does not
  * contain its text, so the prepared statement's effects are recorded at the PREPARE instead. A change of a session
@@ -263,7 +304,7 @@ function toClassifiedStatement(statement: Statement): ClassifiedStatement {
 /** Classifies a SELECT, VALUES or TABLE statement. */
 function classifySelect(references: StatementReferences, context: ClassificationContext): ClassifiedStatement {
   const classifiedCalls = classifyCalls(references, context);
-  const resolved = resolveReferencedObjectEffects(references, context.facts);
+  const resolved = resolveReferences(references, context);
   const effects = references.createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
     : classifiedCalls.effects;
@@ -381,10 +422,7 @@ function classifyWrite(
   const eventTriggerSideEffects = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
   const sideEffects = maxSideEffectLevel(
     eventTriggerSideEffects,
-    maxSideEffectLevel(
-      classifiedCalls.sideEffects,
-      resolveReferencedObjectEffects(references, context.facts).sideEffects,
-    ),
+    maxSideEffectLevel(classifiedCalls.sideEffects, resolveReferences(references, context).sideEffects),
   );
   const statement: Statement = { kind: 'write', reason: reason(code) };
   return {
@@ -459,7 +497,9 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
     // passed as text (category `volatile`), which are handled below.
     sideEffects = maxSideEffectLevel(
       sideEffects,
-      classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'),
+      classification.kind === 'unknown'
+        ? getSideEffectsOfMissingName(context)
+        : (userFunction?.sideEffects ?? 'nothing'),
     );
     if (getBuiltinCategory(call.name) === 'volatile' && !call.name.startsWith('pg_input_'))
       sideEffects = maxSideEffectLevel(sideEffects, 'unknown');
@@ -552,7 +592,7 @@ function classifyCopy(fields: ParseNode, context: ClassificationContext): Classi
       statement: toCopyStatement(reason('copy-in')),
     };
   }
-  const resolved = resolveReferencedObjectEffects(collectReferences({ RangeVar: fields['relation'] }), context.facts);
+  const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context);
   const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
   const copiedDataClassification = {
     effects: [],

@@ -4,7 +4,7 @@
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { getListField, getStringNodeValue, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
+import { getListField, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 
 /**
@@ -15,17 +15,16 @@ import type { ParseNode } from '../syntax/parser.ts';
  */
 export function getDdlSideEffects(type: string, fields: ParseNode, facts: CatalogLookup): SideEffectLevel {
   const worst = facts.worstSideEffect;
-  // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
-  if (
-    maxSideEffectLevel(worst, 'state') === 'state' ||
-    (type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE')
-  )
-    return worst;
+  if (maxSideEffectLevel(worst, 'state') === 'state' || truncatesOtherTables(type, fields)) return worst;
   const strings = collectStrings(fields);
   // The router never reads a temporary function, so its definition counts as a call.
   const runsNamedCode = !DECLARING_COMMANDS.has(type) || strings.has('pg_temp');
   return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(type, runsNamedCode ? strings : [], facts));
 }
+
+/** TRUNCATE … CASCADE fires the triggers of tables that it does not name. */
+const truncatesOtherTables = (type: string, fields: ParseNode): boolean =>
+  type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE';
 
 /** Returns true if a call of the function that CREATE FUNCTION defines may leave state that no query lists. */
 export function definesHiddenState(fields: ParseNode, facts: CatalogLookup): boolean {
@@ -48,7 +47,8 @@ const DECLARING_COMMANDS: ReadonlySet<string> = new Set(
 const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(
   `AlterDefaultPrivilegesStmt AlterEnumStmt AlterOwnerStmt AlterSeqStmt AlterTableStmt CommentStmt CreateEnumStmt
    CreateFunctionStmt CreatePolicyStmt CreateSchemaStmt CreateSeqStmt CreateStatsStmt CreateStmt CreateTrigStmt DropStmt
-   CreateDomainStmt GrantStmt IndexStmt RenameStmt ViewStmt`.split(/\s+/),
+   CreateDomainStmt GrantStmt IndexStmt RenameStmt TruncateStmt ViewStmt AlterPolicyStmt CompositeTypeStmt
+   RefreshMatViewStmt`.split(/\s+/),
 );
 
 /**
@@ -59,17 +59,22 @@ const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(
  * although the cached catalog lacks those objects.
  */
 export function involvesOnlyStatelessObjects(type: string, fields: ParseNode, facts: CatalogLookup): boolean {
-  if (!SELF_CONTAINED_COMMANDS.has(type) || fields['renameType'] === 'OBJECT_SCHEMA') return false;
+  if (
+    !SELF_CONTAINED_COMMANDS.has(type) ||
+    fields['renameType'] === 'OBJECT_SCHEMA' ||
+    truncatesOtherTables(type, fields)
+  )
+    return false;
   const strings = collectStrings(fields);
   if ([...strings].some(text => text.includes('pg_temp'))) return false;
-  if (type === 'CreateFunctionStmt' && !isNewStatelessFunction(fields, facts)) return false;
+  if (type === 'CreateFunctionStmt' && !isStatelessFunction(fields, facts)) return false;
   return getSideEffectsOfNamedObjects(type, strings, facts) === 'nothing';
 }
 
 /** The validators of other languages load libraries or run code, and a SET clause can define a custom setting. */
-function isNewStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolean {
-  const name = getStringNodeValue(getListField(fields, 'funcname').at(-1)) ?? '';
-  if (facts.getFunctionEffects({ schema: null, name }) !== null && fields['replace'] === true) return false;
+function isStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolean {
+  // Other roles may already call a function that is replaced, and its body finds the names in their schemas too.
+  const callers = fields['replace'] === true ? facts.forAnyRole() : facts;
   return getListField(fields, 'options').every(node => {
     const option = unwrapNode(node)?.fields ?? {};
     const values = [...collectStrings(option)];
@@ -77,7 +82,7 @@ function isNewStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolea
       case 'language':
         return values[0] === 'sql' || values[0] === 'plpgsql';
       case 'as':
-        return values.every(body => facts.getCodeBlockEffects(body).sideEffects === 'nothing');
+        return values.every(body => callers.getCodeBlockEffects(body).sideEffects === 'nothing');
       default:
         return option['defname'] !== 'set';
     }

@@ -9,6 +9,7 @@ import { collectReferences, isTemporaryRelation } from './collect-references.ts'
 
 const DROPPED_RELATIONS = /^OBJECT_(?:TABLE|INDEX|VIEW|MATVIEW|SEQUENCE)$/;
 const COLUMN_CHANGES = /^AT_(?:(?:Add|Drop)(?:Column|Constraint)|ColumnDefault|(?:Set|Drop)NotNull|AlterColumnType)$/;
+const TRIGGER_SWITCHES = /^AT_(?:Enable|Disable)\w*Trig/;
 const BUILTIN_OPERATORS = /^(?:[-+*/%<>=~]|<=|>=|<>|\|\||!?~~\*?|->>?|)$/;
 /** The common built-in types, as the parser spells them. */
 const BUILTIN_TYPES: ReadonlySet<string> = new Set(
@@ -39,7 +40,7 @@ export function isPlainTableDdl(type: string, fields: ParseNode): boolean {
     case 'AlterTableStmt': {
       const commands = getListField(fields, 'cmds');
       return (
-        commands.every(command => COLUMN_CHANGES.test(getTextField(unwrapNode(command)?.fields ?? {}, 'subtype'))) &&
+        hasOnlyCommands(fields, COLUMN_CHANGES) &&
         // The action of a new foreign key can fire the table's existing triggers.
         !JSON.stringify(commands).includes('CONSTR_FOREIGN') &&
         usesOnlyBuiltins(fields)
@@ -49,6 +50,18 @@ export function isPlainTableDdl(type: string, fields: ParseNode): boolean {
       return false;
   }
 }
+
+/**
+ * Returns true for ALTER TABLE … ENABLE or DISABLE TRIGGER, which test fixtures run for every table. The cached catalog
+ * counts a disabled trigger like any other.
+ */
+export const onlySwitchesTriggers = (type: string, fields: ParseNode): boolean =>
+  type === 'AlterTableStmt' && hasOnlyCommands(fields, TRIGGER_SWITCHES);
+
+const hasOnlyCommands = (alterTable: ParseNode, subtypes: RegExp): boolean =>
+  getListField(alterTable, 'cmds').every(each =>
+    subtypes.test(getTextField(unwrapNode(each)?.fields ?? {}, 'subtype')),
+  );
 
 const isOrdinaryTable = (relation: ParseNode | null, options: ParseNode): boolean =>
   relation?.['relpersistence'] === 'p' && options['accessMethod'] === undefined;

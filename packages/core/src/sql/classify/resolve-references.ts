@@ -26,11 +26,13 @@ export interface ReferencedObjectEffects {
 
 /**
  * Returns the combined effects of everything that a statement refers to, except its explicit function calls. A relation
- * that is missing from the catalog summary (`facts`) makes the statement need the primary.
+ * that is missing from the catalog summary (`facts`) makes the statement need the primary, and has the side effects
+ * `ifMissing`.
  */
 export function resolveReferencedObjectEffects(
   references: StatementReferences,
   facts: CatalogLookup,
+  ifMissing: SideEffectLevel,
 ): ReferencedObjectEffects {
   const unknownRelations: string[] = [];
   let mayWriteReason: ClassificationReason | null = null;
@@ -67,13 +69,13 @@ export function resolveReferencedObjectEffects(
   for (const name of references.indirectionNames)
     applyEffects('function-leads', facts.getFunctionEffects({ schema: null, name }, references) ?? NO_EFFECTS);
   applyEffects('cast-leads', facts.implicitCastEffects);
-  sideEffects = maxSideEffectLevel(sideEffects, getWriteSideEffects(references.writtenRelations, facts));
+  sideEffects = maxSideEffectLevel(sideEffects, getWriteSideEffects(references.writtenRelations, facts, ifMissing));
   const [firstUnknownRelation] = unknownRelations;
   if (firstUnknownRelation !== undefined)
     return {
       reason: mayWriteReason ?? { code: 'relation-unknown', detail: firstUnknownRelation },
       unknownRelations,
-      sideEffects: maxSideEffectLevel(sideEffects, 'state'),
+      sideEffects: maxSideEffectLevel(sideEffects, ifMissing),
       dependsOnTime,
       isUnrepeatable,
     };
@@ -82,14 +84,18 @@ export function resolveReferencedObjectEffects(
 
 /**
  * Returns the session side effects that writing to these relations may have through triggers, defaults and check
- * constraints. An unknown relation is assumed to change session state.
+ * constraints.
  */
-export function getWriteSideEffects(relations: readonly RelationName[], facts: CatalogLookup): SideEffectLevel {
+function getWriteSideEffects(
+  relations: readonly RelationName[],
+  facts: CatalogLookup,
+  ifMissing: SideEffectLevel,
+): SideEffectLevel {
   let sideEffects: SideEffectLevel = 'nothing';
   for (const { schema, name } of relations) {
     // A built-in rule turns an UPDATE of pg_settings into a SET.
-    const relationEffects = name === 'pg_settings' ? null : facts.getRelationEffects(schema, name);
-    sideEffects = maxSideEffectLevel(sideEffects, relationEffects?.writeSideEffects ?? 'state');
+    const ofRelation = name === 'pg_settings' ? 'state' : facts.getRelationEffects(schema, name)?.writeSideEffects;
+    sideEffects = maxSideEffectLevel(sideEffects, ofRelation ?? ifMissing);
   }
   return sideEffects;
 }

@@ -71,7 +71,8 @@ export type SessionEffect =
   | { readonly kind: 'listen'; readonly channel: string }
   /** `channel` is null for `UNLISTEN *`. */
   | { readonly kind: 'unlisten'; readonly channel: string | null }
-  | { readonly kind: 'temporary-object'; readonly isDroppedOnCommit?: true }
+  /** `statelessTable` is the name of a new table whose definition has no code with session side effects. */
+  | { readonly kind: 'temporary-object'; readonly isDroppedOnCommit?: true; readonly statelessTable?: string }
   | { readonly kind: 'advisory-lock'; readonly scope: 'session' | 'transaction' }
   | { readonly kind: 'advisory-unlock'; readonly all: boolean }
   | { readonly kind: 'prepare'; readonly name: string }
@@ -122,6 +123,8 @@ export type Statement =
       readonly isPlainTableDdl?: true;
       /** Marks DDL that neither runs nor defines code with session side effects (classify/ddl-side-effects.ts). */
       readonly isStatelessDdl?: true;
+      /** Marks stateless DDL that changes nothing that the router caches, and is therefore not a schema change. */
+      readonly keepsCatalog?: true;
       /** Marks the definition of a function whose effects no audit finds without knowing the function. */
       readonly definesHiddenState?: true;
       /** Marks DROP and CREATE OR REPLACE. */
@@ -204,6 +207,8 @@ export interface ParsedQuery {
    * Effects that are visible in the query's own text are listed in `effects` instead.
    */
   readonly sideEffects: SideEffectLevel;
+  /** The side effects that remain if the relations and functions that the catalog lacks have none. */
+  readonly knownSideEffects: SideEffectLevel;
   /**
    * The setting helpers that the text calls (catalog/setting-helpers.ts), and the side effects that remain if the first
    * argument of each such call is known. Null if there are none.

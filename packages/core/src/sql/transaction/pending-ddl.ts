@@ -45,6 +45,7 @@ export class PendingDdl {
    * and PREPARE TRANSACTION then roll back.
    */
   apply(statement: Statement, isAborted: boolean): DdlOutcome {
+    if (statement.kind === 'write' && statement.keepsCatalog) return NONE;
     if (statement.kind === 'write' && statement.isPlainTableDdl) this.#change ??= 'plain-tables';
     else if (mayChangeCatalog(statement) && this.#change !== 'any')
       this.#change = isStatelessDdl(statement) ? 'stateless' : 'any';

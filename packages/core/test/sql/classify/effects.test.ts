@@ -75,7 +75,7 @@ describe('effects on the session', () => {
     ['listen "Chan"', { kind: 'listen', channel: 'Chan' }],
     ['unlisten chan', { kind: 'unlisten', channel: 'chan' }],
     ['unlisten *', { kind: 'unlisten', channel: null }],
-    ['create temp table t (a int)', { kind: 'temporary-object' }],
+    ['create temp table t (a int)', { kind: 'temporary-object', statelessTable: 't' }],
     ['create temp table t as select 1', { kind: 'temporary-object' }],
     ['select 1 into temporary t', { kind: 'temporary-object' }],
     ['select pg_advisory_lock(1)', { kind: 'advisory-lock', scope: 'session' }],
