@@ -27,7 +27,7 @@ import { ResultTypeCheck } from './result-type-check.ts';
 /** Schema changes that bypass the router are detected within this interval. */
 const POLL_INTERVAL_MS = 1_000;
 /** Minor changes that no statement needs yet are read when there has been none for this long. */
-const DDL_QUIET_MS = 100;
+export const DDL_QUIET_MS = 100;
 /**
  * The pause between polls is at least this many times the duration of a poll, which limits the load from a large
  * catalog.
@@ -149,7 +149,7 @@ export class CatalogPoller {
 
   /** True if the copy may not match the database's current catalog. */
   get isStale(): boolean {
-    return this.mayLackStatefulCode || this.#unreadStatelessChanges > 0;
+    return this.#needsPoll || this.#handledInvalidations !== this.#invalidations || this.#unreadStatelessChanges > 0;
   }
 
   /** True if the copy is too stale even to classify DDL as stateless. */
@@ -371,6 +371,7 @@ export class CatalogPoller {
     do {
       this.#wasUsedSinceLastPoll = false;
       this.#attemptedAtMs = performance.now();
+      this.endPostponement();
       try {
         const connection = await this.#ensureConnection();
         await this.#poll(connection);

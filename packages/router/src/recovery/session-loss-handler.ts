@@ -185,6 +185,7 @@ export class SessionLossHandler {
       const effects = requests.analyze(classifier, catalog);
       if (effects === null) continue;
       if (effects.sideEffects === 'unknown' || effects.sideEffects === 'permanent') return true;
+      if (requests.hasDeferredSideEffects) return true;
       return (
         effects.sideEffects !== 'nothing' && !effects.settingNames.every(name => state.customSettingNames.has(name))
       );

@@ -1,7 +1,7 @@
 // Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
 // settings and its pins (state such as temporary tables that ties the session to the backend).
 
-import { type SideEffectLevel } from '@understudy/core/sql';
+import { maxSideEffectLevel, type SideEffectLevel } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { sessionLockOnReplicaError } from '../errors.ts';
@@ -44,7 +44,7 @@ export class SessionAuditor {
    * back is postponed while further requests are in flight on the backend.
    */
   #needsSettingsReadBack = false;
-  readonly #schemaChanges: Readonly<SchemaChangeTracker>;
+  readonly schemaChanges: Readonly<SchemaChangeTracker>;
   #nextReview: Promise<void> | null = null;
   #runningAudit: Promise<void> | null = null;
 
@@ -54,7 +54,7 @@ export class SessionAuditor {
     loop: SessionLoop,
     schemaChanges: Readonly<SchemaChangeTracker>,
   ) {
-    this.#schemaChanges = schemaChanges;
+    this.schemaChanges = schemaChanges;
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -74,6 +74,32 @@ export class SessionAuditor {
     if (server === 'replica') this.#replicaNeedsAudit = true;
     else if (this.#changedByCode !== 'anything')
       this.#changedByCode = sideEffects === 'settings' ? 'custom-settings' : 'anything';
+    this.#keepForRecovery(request);
+  }
+
+  /**
+   * During a burst, defers the audit of a completed request without known side effects until the catalog has arrived.
+   * Returns false if the audit must follow the transaction, as with temporary objects, which no catalog will show.
+   */
+  deferAudit(request: ClientRequest, primary: BackendConnection): boolean {
+    const { state } = this.#components;
+    if (!this.schemaChanges.isInBurst || this.#mustCatchUp(primary) || state.pins.has('temporary objects'))
+      return false;
+    if (request.effects.some(({ kind }) => kind === 'temporary-object')) return false;
+    state.awaitCatalogFor(request, 'audit-deferred');
+    this.#keepForRecovery(request);
+    return true;
+  }
+
+  /** True if a session that awaits the catalog must stop for it, instead of working on its backend meanwhile. */
+  #mustCatchUp(primary: BackendConnection): boolean {
+    const { context, state, catalog } = this.#components;
+    if (primary.pool?.isExhausted) return true;
+    if (!state.awaitingCatalog?.hasDeferredAudit || catalog.isUnavailable) return false;
+    return state.awaitingCatalog.isAuditDue || context.topologyTracker.topology.primary.kind === 'draining';
+  }
+
+  #keepForRecovery(request: ClientRequest): void {
     if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS)
       this.#unauditedRequests.push(withoutLargeMessages(request));
   }
@@ -128,7 +154,7 @@ export class SessionAuditor {
       state.pins.needsAudit ||
       state.settings.needsReadBack ||
       state.awaitingCatalog ||
-      this.#schemaChanges.unconfirmed
+      this.schemaChanges.unconfirmed
     )
       this.#blockOnAudit(this.#auditPrimary(primary));
   }
@@ -148,7 +174,7 @@ export class SessionAuditor {
     this.#analyzeWithCatalog(primary);
     if (state.pins.needsAudit) this.#blockOnAudit(this.#auditPrimary(primary));
     // During a series of migrations, a busy session would otherwise never leave its backend to others.
-    else if (state.pins.awaitsCatalog && primary.pool?.isExhausted && queue.head?.progress.claimCatalogWait())
+    else if (state.pins.awaitsCatalog && this.#mustCatchUp(primary) && queue.head?.progress.claimCatalogWait())
       this.#waiter.blockOnCancellable(queue.head, this.#nextReview!);
     return !this.#waiter.isWaiting;
   }
@@ -158,11 +184,15 @@ export class SessionAuditor {
     const { state, classifier, catalog } = this.#components;
     const requests = state.awaitingCatalog;
     if (requests === null) return;
-    const effects = requests.analyze(classifier, catalog);
+    requests.recordTransactionEnd();
+    const mustCatchUp = this.#mustCatchUp(primary);
+    const isPostponed =
+      requests.hasDeferredAudit && !mustCatchUp && catalog.hasPostponedPoll && this.schemaChanges.isInBurst;
+    const effects = isPostponed ? null : requests.analyze(classifier, catalog);
     // Without any catalog, every client would keep a backend. The audit then has to do for views and triggers.
     if (effects === null && (!catalog.isUnavailable || requests.callsUserCode)) {
       state.pins.setAwaitsCatalog(true);
-      if (primary.pool?.isExhausted) catalog.endPostponement();
+      if (mustCatchUp) catalog.endPostponement();
       this.#nextReview ??= catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll').then(() => {
         this.#nextReview = null;
         this.#loop.resume();
@@ -170,10 +200,15 @@ export class SessionAuditor {
       return;
     }
     state.stopAwaitingCatalog();
-    if (effects === null || (effects.sideEffects === 'nothing' && effects.settingNames.length === 0)) return;
+    const settingNames = effects?.settingNames ?? [];
+    const sideEffects = maxSideEffectLevel(
+      effects?.sideEffects ?? 'nothing',
+      requests.hasDeferredAudit ? 'state' : 'nothing',
+    );
+    if (sideEffects === 'nothing' && settingNames.length === 0) return;
     primary.record({ kind: 'untracked-code-ran' });
-    for (const name of effects.settingNames) if (!state.customSettingNames.has(name)) state.checkSettingName(name);
-    state.applySideEffects(effects.sideEffects);
+    for (const name of settingNames) if (!state.customSettingNames.has(name)) state.checkSettingName(name);
+    state.applySideEffects(sideEffects);
     this.#changedByCode = 'anything';
   }
 
@@ -204,8 +239,8 @@ export class SessionAuditor {
     this.isAuditingPrimary = true;
     try {
       await this.#runAudit(primary, async () => {
-        if (this.#schemaChanges.unconfirmed !== null) {
-          await this.#schemaChanges.confirm(primary);
+        if (this.schemaChanges.unconfirmed !== null) {
+          await this.schemaChanges.confirm(primary);
           this.#loop.flushClient();
         }
         this.#analyzeWithCatalog(primary);

@@ -50,6 +50,7 @@ const SNAPSHOT_CATALOG_WAIT_MS = 2_000;
 export class RequestDispatcher {
   readonly #components: AllComponents;
   readonly #waiter: Readonly<RequestWaiter>;
+  readonly #schemaChanges: SessionAuditor['schemaChanges'];
   readonly #recovery: SessionRecovery;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
@@ -64,10 +65,12 @@ export class RequestDispatcher {
   readonly #writePredictor = new WritePredictor();
   readonly #searchPath = new SearchPathTracker();
   readonly #pipelineGate = new PipelineGate();
+  #readsAfterOwnChanges = 0;
 
   constructor(components: AllComponents, waiter: Readonly<RequestWaiter>, auditor: SessionAuditor, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
+    this.#schemaChanges = auditor.schemaChanges;
     const { sendContext, backends: identity } = components;
     const session = describeSessionForCheckout(components.state, identity);
     const transport = { sendContext, allowsLanes: false, hasSharedLogin: false };
@@ -273,29 +276,56 @@ export class RequestDispatcher {
   /**
    * Starts a catalog lookup for the function and relation names in the request that are not cached. A read or a
    * DECLARE waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not
-   * ready by then, the request goes to the primary. Returns null if there is nothing to wait for.
+   * ready by then, the request goes to the primary, as it does at once during the session's own burst of DDL. Returns
+   * null if there is nothing to wait for.
    */
   #loadCatalogNamesAndWaitIfRead(request: ClientRequest, description: RequestDescription): Promise<void> | null {
-    const { context, catalog, state, inFlight } = this.#components;
+    const { context, catalog, state } = this.#components;
     if (description.isOnlySetOrShow || description.isOnlyStatelessDdlOrControl) {
       catalog.keepPolling();
       recordCatalogState(request, !description.isOnlySetOrShow && catalog.mayLackStatefulCode);
       return null;
     }
     const names = description.unresolvedNames;
+    if (
+      this.#schemaChanges.isInBurst &&
+      (names.length > 0 || catalog.isStale) &&
+      !this.#waitsForOwnChanges(request, description)
+    ) {
+      catalog.keepPolling();
+      recordCatalogState(request, catalog.isStale);
+      return null;
+    }
     const isLoading = catalog.recordUse(names);
     recordCatalogState(request, catalog.isStale);
-    const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
-    if (
-      !isLoading ||
-      inFlight.size > 0 ||
-      (this.#getTransactionConnection() !== null && !mayLoseSnapshot) ||
-      !(description.isSyntacticallyRead || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
-      !request.progress.claimCatalogWait()
-    )
+    if (!isLoading || !this.#mayWaitForCatalog(request, description) || !request.progress.claimCatalogWait())
       return null;
+    const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
     const waitMs = mayLoseSnapshot ? SNAPSHOT_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
+  }
+
+  #mayWaitForCatalog(
+    { effects }: ClientRequest,
+    { isSyntacticallyRead, unresolvedNames }: RequestDescription,
+  ): boolean {
+    const { state, inFlight } = this.#components;
+    return (
+      inFlight.size === 0 &&
+      (this.#getTransactionConnection() === null || (unresolvedNames.length > 0 && state.hasSnapshotOnReplica)) &&
+      (isSyntacticallyRead || effects.some(({ kind }) => kind === 'declare-cursor'))
+    );
+  }
+
+  /**
+   * A session's first read after its changes waits, because it usually ends a setup, and the session may leave before a
+   * later reload has cleared its backend for others. Further ones wait only if they ask for a replica.
+   */
+  #waitsForOwnChanges(request: ClientRequest, description: RequestDescription): boolean {
+    if (!this.#mayWaitForCatalog(request, description)) return false;
+    const { state } = this.#components;
+    const routes = [state.routerSettings.route, state.transaction?.hints.route, request.texts[0]?.parsed.hints.route];
+    return this.#readsAfterOwnChanges++ === 0 || state.hasSnapshotOnReplica || routes.includes('replica');
   }
 
   #respondLocally(request: ClientRequest): DispatchResult {

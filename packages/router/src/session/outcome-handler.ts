@@ -36,12 +36,13 @@ import {
   getSoleCustomSettingName,
 } from '../state/applied-effects.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
-import { analyzeCompletion, UNKNOWN_TEXT } from '../state/request-analysis.ts';
+import { analyzeCompletion, hasNoKnownSideEffects, lacksOnlyTables, UNKNOWN_TEXT } from '../state/request-analysis.ts';
 import {
   findSettingResetsStillInEffect,
   findStartupSettingResets,
   type StartupSettingResets,
 } from '../state/resets.ts';
+import { updateStatelessTables } from '../state/stateless-tables.ts';
 import { SessionAuditor } from './auditor.ts';
 import { isErrorOfReadOnlyTransaction, learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
@@ -80,6 +81,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
    */
   lostConnectionCount = 0;
   readonly #schemaChanges: SchemaChangeTracker;
+  /** See stateless-tables.ts. */
+  readonly #statelessTables = new Set<string>();
 
   constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
@@ -134,10 +137,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // The request may have waited for a migration's lock, or its batch may have outlasted a migration.
     const hasCatalogChanged =
       isPrimary && (catalog.mayLackStatefulCode || request.classifierGeneration !== classifier.generation);
+    const mayUseOtherCode = followsOwnDefinition || hasCatalogChanged;
     const analysis =
       isPrimary && this.#schemaChanges.hasRemovedCodeThatRan(entry)
         ? UNKNOWN_TEXT
-        : analyzeCompletion(entry, catalog.lookup.snapshot, followsOwnDefinition || hasCatalogChanged);
+        : analyzeCompletion(entry, catalog.lookup.snapshot, mayUseOtherCode);
+    if (analysis.sideEffects === 'state' && isPrimary && !mayUseOtherCode && hasNoKnownSideEffects(request))
+      if (lacksOnlyTables(request, this.#statelessTables) || this.auditor.deferAudit(request, connection))
+        return 'nothing';
     for (const name of analysis.settingNames) {
       connection.record({ kind: 'settings-defined', names: [name] });
       if (name.includes('.')) state.checkSettingName(name);
@@ -145,7 +152,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     if (analysis.kind === 'unknown' && isPrimary) {
       if (analysis.lacks === 'text') backends.retire(connection);
-      else state.awaitCatalogFor(request, followsOwnDefinition && !entry.failed);
+      else state.awaitCatalogFor(request, followsOwnDefinition && !entry.failed ? 'after-own-definition' : 'ordinary');
     }
     return analysis.sideEffects;
   }
@@ -192,6 +199,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (!entry.wasSuspended && !entry.failed && !description.onlyFetchesFromPortals)
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
+    if (request.effects.length + this.#statelessTables.size > 0)
+      updateStatelessTables(this.#statelessTables, entry, status);
     this.#trackSequenceValues(entry, description);
     // A signal to that process must reach this client's statements, and no other's.
     if (description.readsBackendPid && !entry.failed) state.pins.add('its process ID');

@@ -2,6 +2,7 @@
 // reported, because a report sends the reads of all clients to the primary until the catalog has been checked.
 // The same holds for a statement that has changed no definition, which the backend's statistics show.
 
+import { performance } from 'node:perf_hooks';
 import {
   CATALOG_CHANGE_COUNT_QUERY,
   type DdlOutcome,
@@ -13,6 +14,7 @@ import {
 } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type BackendConnection } from '../backend/connection.ts';
+import { DDL_QUIET_MS } from '../catalog/catalog-poller.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { BATCH_THRESHOLD, type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -32,9 +34,22 @@ export class SchemaChangeTracker {
   unconfirmed: SchemaChange | null = null;
   /** The state of a function with `definesHiddenState` that the session has defined, and that no poll has read. */
   #unreadFunction: 'none' | 'defined' | 'may-have-run' = 'none';
+  /** When the session last reported a change (monotonic clock), or null if it never has. */
+  #announcedAtMs: number | null = null;
 
   constructor(components: Components) {
     this.#components = components;
+  }
+
+  /**
+   * True during a burst: the session has just changed definitions, and no unread change can have defined code with
+   * side effects. The session then works on the primary, and one reload and one audit follow for all its changes.
+   */
+  get isInBurst(): boolean {
+    const { change } = this.#pending;
+    const hasJustChanged =
+      change !== null || (this.#announcedAtMs !== null && performance.now() - this.#announcedAtMs < DDL_QUIET_MS);
+    return hasJustChanged && change !== 'any' && !this.#components.catalog.mayLackStatefulCode;
   }
 
   /** Returns true if a statement of the request may have run code that its own transaction has defined. */
@@ -122,8 +137,9 @@ export class SchemaChangeTracker {
 
   #announce(): void {
     const { context, database, catalog } = this.#components;
-    const change = catalog.lookup.snapshot?.hasEventTriggers === false ? this.unconfirmed! : 'any';
+    const change = catalog.lookup.hasEventTriggers ? 'any' : this.unconfirmed!;
     this.unconfirmed = null;
+    this.#announcedAtMs = performance.now();
     context.positions.recordSchemaChange();
     context.databases.onSchemaChange(database, change);
     context.peers.broadcast({ kind: 'definition-changed', database, change });

@@ -422,6 +422,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   onPrimaryDraining(): void {
     this.#lossHandler.onPrimaryDraining();
     if (this.#components.state.pins.areUnconfirmed) this.#releaser.reviewKeptConnection();
+    if (this.#components.state.awaitingCatalog?.hasDeferredAudit) this.resume();
   }
 
   onPrimaryStopped(kind: 'planned' | 'unplanned'): void {
@@ -442,6 +443,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       hasOpenTransaction ||
       this.#outcomeHandler.auditor.isAuditingPrimary ||
       state.pins.areUnconfirmed ||
+      state.awaitingCatalog?.hasDeferredAudit ||
       inFlight.head?.connection.role === 'primary'
     );
   }

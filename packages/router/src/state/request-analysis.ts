@@ -16,6 +16,7 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import { customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { listUserFunctions, SettingNames } from '../requests/setting-names.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
+import { mayRedefineTable } from './stateless-tables.ts';
 
 /** The effects on a session of code that a request's text does not show. */
 export interface CodeEffects {
@@ -60,6 +61,22 @@ export function analyzeCompletion(
     runsCode && (isStale || mayCommitInternally || analyzed.some(each => listMissingNames(each).length > 0));
   return lacksCatalog ? { kind: 'unknown', lacks: 'catalog', ...effects } : { kind: 'complete', ...effects };
 }
+
+/**
+ * Returns true if only definitions that the catalog lacks could give the request side effects. A procedure or DO block
+ * may make such definitions itself.
+ */
+export function hasNoKnownSideEffects(request: ClientRequest): boolean {
+  const { queries, mayCommitInternally } = describeRequest(request);
+  const isFullyKnown = !request.runsUnknownSql && !request.isTruncated && request.kind !== 'function';
+  return isFullyKnown && !mayCommitInternally && queries.every(each => each.knownSideEffects === 'nothing');
+}
+
+/** Returns true if the catalog has all of the request's definitions, except those of these temporary tables. */
+export const lacksOnlyTables = (request: ClientRequest, tables: ReadonlySet<string>): boolean =>
+  !request.usedStaleCatalog &&
+  !request.statements.some(mayRedefineTable) &&
+  describeRequest(request).queries.every(each => listMissingNames(each).every(name => tables.has(name)));
 
 const isUnknown = ({ statements }: ParsedQuery): boolean => statements[0]?.kind === 'unknown';
 
@@ -116,10 +133,19 @@ function findCodeEffects(
 
 /** If the catalog has changed, further texts are assumed to have the worst side effects of any code in it. */
 export const MAX_UNKNOWN_TEXTS = 1_000;
+/**
+ * An audit is deferred for at most this many texts, and this long. The number is below the limits of everything else
+ * that keeps texts until the catalog arrives.
+ */
+export const MAX_DEFERRED_TEXTS = 200;
+const MAX_DEFERRAL_MS = 1_000;
+
+/** `after-own-definition` means that the request has succeeded in a transaction that may have defined its functions. */
+export type UnknownRun = 'ordinary' | 'after-own-definition' | 'audit-deferred';
 
 /** A session's requests that are unknown until the router has read the catalog. */
 export class RequestsAwaitingCatalog {
-  /** The value is true if the text has succeeded in a transaction that may have defined its functions. */
+  /** The value is true if the text has run `after-own-definition`. */
   readonly #texts = new Map<StatementCacheEntry, boolean>();
   readonly #names = new SettingNames();
   #hasFurtherTexts = false;
@@ -127,18 +153,41 @@ export class RequestsAwaitingCatalog {
   #generation: number | null = null;
   /** When the transaction of the latest request has ended (monotonic clock), or infinity while it is open. */
   #endedAtMs = Number.POSITIVE_INFINITY;
+  /** The texts whose audit is deferred until the catalog has arrived, and the time of the first (monotonic clock). */
+  #deferred: { readonly texts: Set<StatementCacheEntry>; readonly sinceMs: number } | null = null;
 
-  add(request: ClientRequest, hasRunOwnCode: boolean): void {
+  get hasDeferredAudit(): boolean {
+    return this.#deferred !== null;
+  }
+
+  /** True if the deferred audit has reached a limit. No further request may then be deferred. */
+  get isAuditDue(): boolean {
+    if (this.#deferred === null) return false;
+    return this.#texts.size >= MAX_DEFERRED_TEXTS || performance.now() - this.#deferred.sinceMs >= MAX_DEFERRAL_MS;
+  }
+
+  /** True if the catalog shows side effects of a text whose audit was deferred. Call {@link analyze} first. */
+  get hasDeferredSideEffects(): boolean {
+    return [...(this.#deferred?.texts ?? [])].some(({ parsed }) => parsed.knownSideEffects !== 'nothing');
+  }
+
+  add(request: ClientRequest, run: UnknownRun): void {
+    if (run === 'audit-deferred') this.#deferred ??= { texts: new Set(), sinceMs: performance.now() };
     this.#generation ??= request.classifierGeneration;
     for (const each of request.texts.filter(({ parsed }) => mayRunCode(parsed))) {
       const template = each.binding?.template ?? each;
       const text = template.general ?? template;
-      if (this.#texts.size < MAX_UNKNOWN_TEXTS || this.#texts.has(text))
-        this.#texts.set(text, hasRunOwnCode || this.#texts.get(text) === true);
-      else this.#hasFurtherTexts = true;
+      if (this.#texts.size < MAX_UNKNOWN_TEXTS || this.#texts.has(text)) {
+        this.#texts.set(text, run === 'after-own-definition' || this.#texts.get(text) === true);
+        if (run === 'audit-deferred') this.#deferred?.texts.add(text);
+      } else this.#hasFurtherTexts = true;
     }
     if (!this.#hasFurtherTexts) this.#names.addAll(getSettingNames(request));
     this.#endedAtMs = Number.POSITIVE_INFINITY;
+  }
+
+  recordTransactionEnd(): void {
+    this.#endedAtMs = Math.min(this.#endedAtMs, performance.now());
   }
 
   /** True if a text itself calls a user-defined function, or has a DO block. */
@@ -153,7 +202,7 @@ export class RequestsAwaitingCatalog {
    * if the catalog may still lack their code. Call this only after their transactions have ended.
    */
   analyze(classifier: SqlClassifier, catalog: CatalogCache): CodeEffects | null {
-    this.#endedAtMs = Math.min(this.#endedAtMs, performance.now());
+    this.recordTransactionEnd();
     const { snapshot } = catalog.lookup;
     for (const text of this.#texts.keys()) classifier.reclassifyIfStale(text);
     const queries = [...this.#texts.keys()].map(({ parsed }) => parsed);

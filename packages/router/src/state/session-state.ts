@@ -47,7 +47,7 @@ import { classifyInFailedTransaction, isErrorIgnored } from './failed-transactio
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { AUDITABLE_PINS, BackendPins } from './pins.ts';
-import { RequestsAwaitingCatalog } from './request-analysis.ts';
+import { RequestsAwaitingCatalog, type UnknownRun } from './request-analysis.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
 import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
@@ -194,7 +194,10 @@ class State {
   /** True if the session's backend may hold state that `settings` and `pins` do not show yet. */
   get mayHaveUnauditedState(): boolean {
     return (
-      this.pins.needsAudit || this.#isReplicaConnectionDirty || (this.status === 'I' && this.settings.needsReadBack)
+      this.pins.needsAudit ||
+      this.awaitingCatalog?.hasDeferredAudit ||
+      this.#isReplicaConnectionDirty ||
+      (this.status === 'I' && this.settings.needsReadBack)
     );
   }
 
@@ -424,8 +427,8 @@ class State {
   }
 
   /** See `RequestsAwaitingCatalog.add`. */
-  awaitCatalogFor(request: ClientRequest, hasRunOwnCode: boolean): void {
-    (this.awaitingCatalog ??= new RequestsAwaitingCatalog()).add(request, hasRunOwnCode);
+  awaitCatalogFor(request: ClientRequest, run: UnknownRun): void {
+    (this.awaitingCatalog ??= new RequestsAwaitingCatalog()).add(request, run);
   }
 
   stopAwaitingCatalog(): void {
