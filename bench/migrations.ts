@@ -1,8 +1,10 @@
-// Measures DDL through the router beside a direct connection to the primary, in alternating rounds.
+// Measures DDL through the router in alternating rounds: the operations of tests and migrations beside PgBouncer, and
+// longer work beside a direct connection to the primary.
 //
-//     npm run bench -- migrations [--rounds 3] [--only series] [--data DIR]
+//     npm run bench -- migrations [--rounds 3] [--only operations|series] [--data DIR]
+//     npm run bench -- migrations --only operations [--name 'rolled back'] [--tables 500] [--warm-up 20]
 //
-// It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster
+// It needs PgBouncer, pgbench, and either the server's version of pg_dump or micromamba. `--data` keeps the cluster
 // for the next run. Statements are counted in the primary's log, where a query string counts once.
 
 import { readFileSync, statSync } from 'node:fs';
@@ -16,6 +18,7 @@ import { BenchCluster } from './lib/cluster.ts';
 import { cpuMicroseconds, readProcessTable } from './lib/process-times.ts';
 import { median, ratioOfRounds, rotate } from './lib/stats.ts';
 import type { Endpoint } from './peers/peer.ts';
+import { compareChangingSchema } from './scenarios/changing-schema.ts';
 
 const ALTERATIONS = 40;
 const READERS = 4;
@@ -26,12 +29,24 @@ const SERIES = { migrations: 100, tables: 1_000 };
 const MIGRATIONS_PER_ROUND = 3;
 
 const { values } = parseArgs({
-  options: { rounds: { type: 'string', default: '3' }, data: { type: 'string' }, only: { type: 'string' } },
+  options: {
+    rounds: { type: 'string', default: '3' },
+    data: { type: 'string' },
+    only: { type: 'string' },
+    name: { type: 'string', default: '' },
+    tables: { type: 'string', default: '500' },
+    'warm-up': { type: 'string', default: '20' },
+  },
 });
-const rounds = Number(values.rounds);
-if (!Number.isInteger(rounds) || rounds < 1) throw new Error('--rounds must be a positive integer');
+function readCount(option: 'rounds' | 'tables' | 'warm-up', least: number): number {
+  const count = Number(values[option]);
+  if (!Number.isInteger(count) || count < least) throw new Error(`--${option} must be an integer of at least ${least}`);
+  return count;
+}
+const rounds = readCount('rounds', 1);
+const operations = { rounds, name: values.name, tables: readCount('tables', 10), warmUp: readCount('warm-up', 1) };
 
-if (values.only !== undefined && values.only !== 'series') throw new Error('--only takes series');
+if (![undefined, 'operations', 'series'].includes(values.only)) throw new Error('--only takes operations or series');
 
 const keptDirectory = values.data === undefined ? null : resolve(values.data);
 const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: {} });
@@ -190,8 +205,14 @@ async function compareRestoreAndAlterations(): Promise<void> {
 }
 
 try {
-  process.stdout.write('| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
-  await withDatabase(compareSeries);
+  if (values.only !== 'series')
+    await withDatabase(ours =>
+      withDatabase(theirs => compareChangingSchema(cluster, { ...operations, databases: [ours, theirs] })),
+    );
+  if (values.only !== 'operations') {
+    process.stdout.write('\n| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
+    await withDatabase(compareSeries);
+  }
   if (values.only === undefined) await compareRestoreAndAlterations();
 } finally {
   await cluster.stop();
