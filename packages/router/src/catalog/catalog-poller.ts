@@ -376,7 +376,8 @@ export class CatalogPoller {
         const connection = await this.#ensureConnection();
         await this.#poll(connection);
         this.#onPollSucceeded();
-        if (!this.#isPollUrgent) await this.#withTimeout(connection, this.#resultTypes.runIfDue(connection));
+        if (!this.#isPollUrgent)
+          await this.#withTimeout(connection, this.#resultTypes.runIfDue(connection, this.#index));
       } catch (error) {
         if (this.#connection?.closeReason.error instanceof FormerServerError) continue;
         this.#onPollFailed(error as Error);
@@ -473,7 +474,7 @@ export class CatalogPoller {
     // The fingerprint does not cover the types of columns, so any DDL counts here.
     this.#resultTypes.isOutdated ||=
       hasChanged || tableChanges + statelessChanges > 0 || invalidations !== this.#handledInvalidations;
-    await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
+    await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection, this.#index));
     this.#lastActivity = activity;
     this.#polledAtMs = beganAtMs;
     if (activity !== null) {

@@ -53,6 +53,7 @@ export interface CatalogFunction extends NamedObject {
 class ObjectTable<T extends NamedObject> {
   readonly #byId = new Map<string, T>();
   readonly #byName = new Map<string, T[]>();
+  readonly #sharedNames = new Set<string>();
 
   get size(): number {
     return this.#byId.size;
@@ -71,8 +72,14 @@ class ObjectTable<T extends NamedObject> {
     for (const namesakes of this.#byName.values()) yield* namesakes;
   }
 
+  /** Yields the objects whose name another one has too, without visiting the rest. */
+  *withSharedNames(): Iterable<T> {
+    for (const name of this.#sharedNames) yield* this.named(name);
+  }
+
   add(object: T): void {
     this.#byId.set(object.id, object);
+    if (this.#byName.has(object.name)) this.#sharedNames.add(object.name);
     append(this.#byName, object.name, object);
   }
 
@@ -83,6 +90,7 @@ class ObjectTable<T extends NamedObject> {
     const namesakes = this.#byName.get(object.name) ?? [];
     if (namesakes.length === 1) this.#byName.delete(object.name);
     else namesakes.splice(namesakes.lastIndexOf(object), 1);
+    if (namesakes.length === 1) this.#sharedNames.delete(object.name);
   }
 }
 
