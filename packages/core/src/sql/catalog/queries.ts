@@ -6,7 +6,7 @@
 
 import { PRIMARY_ONLY_BUILTINS, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
-import { HAS_LOOKUP_KEYS, LOOKUP_KEYS, type OidSpan } from './catalog-fingerprint.ts';
+import { HAS_LOOKUP_KEYS, LOOKUP_KEYS } from './catalog-fingerprint.ts';
 import { getBuiltinSideEffectLevel } from './function-source.ts';
 
 /**
@@ -14,9 +14,12 @@ import { getBuiltinSideEffectLevel } from './function-source.ts';
  * statistics the planner could choose slow nested loops. Parallel workers would be taken from the application.
  */
 export const PREFER_SCANS_SQL = 'SET LOCAL enable_nestloop = off; SET LOCAL max_parallel_workers_per_gather = 0';
-/** The planner settings for {@link buildObjectsQuery}, whose cost must not depend on the size of the catalog. */
-export const PREFER_INDEXES_SQL =
-  'SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_seqscan = off';
+/**
+ * The planner settings for {@link buildObjectsQuery}, whose cost must not depend on the size of the catalog. One plan
+ * serves all spans, because planning takes longer than reading a range.
+ */
+export const PREFER_INDEXES_SQL = `SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;
+  SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan`;
 
 /** Turns a query into a scalar subquery that returns its rows as a JSON array of arrays. */
 export const toJsonRows = (columns: string, from: string): string =>
@@ -265,10 +268,12 @@ export type BuiltinCallRow = readonly [from: string, name: string];
 const selectBuiltinCalls = (): string =>
   toJsonRows(
     'node, name',
-    `(WITH wanted AS MATERIALIZED (SELECT jsonb_object_agg(oid, proname) AS names FROM pg_proc
-      WHERE oid < 16384 AND (proname::text = ANY('{${PRIMARY_ONLY_BUILTINS.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')),
-    calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
-      FROM (SELECT node, unnest((string_to_array(tree, ':funcid '))[2:]) AS part FROM trees) parts)
+    `(WITH calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
+      FROM (SELECT node, unnest((string_to_array(tree, ':funcid '))[2:]) AS part FROM trees) parts),
+    called AS MATERIALIZED (SELECT oid, proname FROM pg_proc
+      WHERE oid = ANY(ARRAY(SELECT id::oid FROM calls WHERE id ~ '^[0-9]{1,5}$'))),
+    wanted AS MATERIALIZED (SELECT jsonb_object_agg(oid, proname) AS names FROM called
+      WHERE oid < 16384 AND (proname::text = ANY('{${PRIMARY_ONLY_BUILTINS.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%'))
     SELECT node, name FROM (SELECT node, (TABLE wanted) ->> id AS name FROM calls) named WHERE name IS NOT NULL
       AND (node NOT LIKE 'w%' OR name = ANY('{${PRIMARY_ONLY_BUILTINS.filter(name => getBuiltinSideEffectLevel(name) !== 'nothing').join()}}'))
     UNION SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
@@ -278,7 +283,7 @@ const selectBuiltinCalls = (): string =>
     UNION SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
     UNION SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
     UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM calls WHERE node NOT LIKE 'w%'
-      AND id = ANY(ARRAY(SELECT oid::text FROM pg_proc WHERE oid < 16384 AND proname = ANY('{${UNREPEATABLE_BUILTINS.join()}}')))
+      AND id = ANY(ARRAY(SELECT oid::text FROM called WHERE oid < 16384 AND proname = ANY('{${UNREPEATABLE_BUILTINS.join()}}')))
     UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, '{TABLESAMPLECLAUSE ') > 0
     UNION SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
       AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`,
@@ -307,9 +312,9 @@ export interface ObjectRows {
   readonly builtinCalls: readonly BuiltinCallRow[];
 }
 
-/** Builds the query for the {@link ObjectRows} of a span. */
-export function buildObjectsQuery({ first, last }: OidSpan): string {
-  const inSpan = `BETWEEN '${first}'::oid AND '${last}'::oid`;
+/** Builds the query for the {@link ObjectRows} of the OIDs from `$1` to `$2`, inclusive. */
+export function buildObjectsQuery(): string {
+  const inSpan = 'BETWEEN $1 AND $2';
   const indirectCalls = `SELECT 'f' || aggfnoid::oid, unnest(ARRAY[aggtransfn, aggfinalfn, aggmtransfn, aggmfinalfn]::oid[])
       FROM pg_aggregate WHERE aggfnoid::oid ${inSpan} AND aggfnoid::oid >= 16384
     UNION ALL SELECT 'f' || p.oid, unnest(ARRAY(SELECT oid FROM pg_proc WHERE oid < 16384 AND prosrc = p.prosrc))

@@ -34,9 +34,10 @@ import { ACCESS_QUERY, type AccessRows } from './role-access.ts';
  */
 const SOURCE_BATCH_SIZE = 50;
 
-/** Sets up a connection for polls. The queries of every poll are prepared, because planning is most of their cost. */
+/** Sets up a connection for polls. The frequent queries are prepared, because planning is most of their cost. */
 export const PREPARE_CATALOG_POLLS_SQL: string = `PREPARE catalog_activity AS ${CATALOG_ACTIVITY_QUERY};
-  PREPARE catalog_fingerprint AS ${CATALOG_FINGERPRINT_QUERY}`;
+  PREPARE catalog_fingerprint AS ${CATALOG_FINGERPRINT_QUERY};
+  PREPARE catalog_objects (oid, oid) AS ${buildObjectsQuery()}`;
 /** Runs {@link CATALOG_ACTIVITY_QUERY}. */
 export const READ_CATALOG_ACTIVITY_SQL = 'EXECUTE catalog_activity';
 const READ_FINGERPRINT_SQL = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog;
@@ -76,11 +77,10 @@ function* readChangedParts(
   if (changedParts.size === 0) return null;
   const access = changedParts.has(ACCESS_PART) ? yield* query<AccessRows>(ACCESS_QUERY) : null;
   const global = changedParts.has(GLOBAL_PART) ? yield* query<GlobalRows>(buildGlobalQuery()) : null;
-  yield PREFER_INDEXES_SQL;
   const objects: ObjectRows[] = [];
   const analyses = new Map<number, FunctionSourceAnalysis | null>();
-  for (const span of planOidSpans(fingerprint, changedParts)) {
-    const rows = yield* query<ObjectRows>(buildObjectsQuery(span));
+  for (const { first, last } of planOidSpans(fingerprint, changedParts)) {
+    const rows = yield* query<ObjectRows>(`${PREFER_INDEXES_SQL}; EXECUTE catalog_objects ('${first}', '${last}')`);
     const functions = rows.functions.filter(([id, , name]) => id >= FIRST_NORMAL_OID || !getBuiltinCategory(name));
     objects.push({ ...rows, functions });
     yield* analyzeFunctions(functions, index, analyses);

@@ -19,7 +19,7 @@ function read(change: Partial<Record<keyof typeof RESULTS, unknown>>) {
     if (sql.endsWith('EXECUTE catalog_fingerprint')) return results.fingerprint;
     if (sql === ACCESS_QUERY) return results.access;
     if (sql.includes("'operators'")) return results.global;
-    if (sql.includes("'relations'")) return results.objects;
+    if (sql.includes('EXECUTE catalog_objects')) return results.objects;
     return sql.includes('proconfig') ? results.sources : undefined;
   };
   const reader = readCatalogChanges(new CatalogIndex());
