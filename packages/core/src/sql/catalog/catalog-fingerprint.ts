@@ -42,6 +42,14 @@ export const LOOKUP_KEYS = `(SELECT json_agg(ARRAY(
     SELECT attname FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY(indkey[0:indnkeyatts - 1]) ORDER BY attname) ORDER BY indexrelid)
   FROM pg_index WHERE indrelid = pg_class.oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)`;
 
+/**
+ * Finds temporary relations through their schemas, which saves a scan of pg_class. The casts keep the planner from
+ * using the index on `classid`, which would visit every relation.
+ */
+const TEMPORARY_RELATIONS = `SELECT unnest(ARRAY(SELECT objid FROM pg_depend
+    WHERE refclassid = n.tableoid AND refobjid = n.oid AND classid::int8 = 'pg_class'::regclass::int8)) AS objid
+  FROM pg_namespace n WHERE nspname ~ '^pg_temp_'`;
+
 const PARSER_SETTING_VALUES = [...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ');
 
 /**
@@ -59,11 +67,8 @@ export const CATALOG_ACTIVITY_QUERY: string = `SELECT CASE WHEN NOT pg_is_in_rec
  * new version of the pg_class row. Temporary relations are excluded: they change constantly, and are never read.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `WITH of_relations (owner, hash) AS (
-    SELECT oid, hashnameextended(relname, hashoidextended(relnamespace, (oid::int8 << 8) + relpersistence::int + (relam::int8 << 40)))
-      FROM pg_class WHERE oid >= 16384 AND relkind NOT IN ('i', 'I', 't')
-    UNION ALL SELECT unnest(CASE ev_type WHEN '1' THEN ARRAY[ev_class] ELSE ARRAY[ev_class, 0] END), ${version()} FROM pg_rewrite WHERE oid >= 16384
-    UNION ALL SELECT oid, ${content(`oid, ${LOOKUP_KEYS}`)} FROM pg_class WHERE oid >= 16384 AND ${HAS_LOOKUP_KEYS}
-  UNION ALL SELECT polrelid, ${version()} FROM pg_policy
+    SELECT unnest(CASE ev_type WHEN '1' THEN ARRAY[ev_class] ELSE ARRAY[ev_class, 0] END), ${version()} FROM pg_rewrite WHERE oid >= 16384
+    UNION ALL SELECT polrelid, ${version()} FROM pg_policy
     UNION ALL SELECT tgrelid, ${version()} FROM pg_trigger
     UNION ALL SELECT adrelid, ${version()} FROM pg_attrdef
     UNION ALL SELECT inhparent, ${version('inhrelid')} FROM pg_inherits
@@ -71,7 +76,10 @@ export const CATALOG_FINGERPRINT_QUERY: string = `WITH of_relations (owner, hash
     UNION ALL SELECT coalesce(indrelid, objid), ${version('refobjid', 'd.xmin')} FROM pg_depend d LEFT JOIN pg_index ON indexrelid = objid
       WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND classid = 'pg_class'::regclass
   ), owned (owner, hash) AS (
-    SELECT * FROM of_relations WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = owner AND relpersistence = 't')
+    SELECT * FROM of_relations WHERE NOT EXISTS (SELECT FROM (${TEMPORARY_RELATIONS}) temporary WHERE objid = owner)
+    UNION ALL SELECT oid, hashnameextended(relname, hashoidextended(relnamespace, (oid::int8 << 8) + relpersistence::int + (relam::int8 << 40)))
+        # CASE WHEN ${HAS_LOOKUP_KEYS} THEN ${content(`oid, ${LOOKUP_KEYS}`)} ELSE 0 END
+      FROM pg_class WHERE oid >= 16384 AND relkind NOT IN ('i', 'I', 't') AND relpersistence <> 't'
     UNION ALL SELECT oid, ${version()} FROM pg_proc WHERE oid >= 16384
     UNION ALL SELECT objid, 1 FROM pg_depend WHERE refclassid = 'pg_extension'::regclass AND classid = 'pg_proc'::regclass
     UNION ALL SELECT oid, ${version()} FROM pg_type WHERE oid >= 16384 AND typtype <> 'c' AND (typtype <> 'b' OR typelem = 0 OR typarray <> 0)
