@@ -13,7 +13,9 @@ import {
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
+import { PREFER_INDEXES_SQL, PREFER_SCANS_SQL } from '../../../core/src/sql/catalog/queries.ts';
 import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
+import { buildResultTypeSql } from '../../src/catalog/result-type-check.ts';
 import { connectDirectly } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -107,6 +109,7 @@ describe('reading the changes to the catalog', () => {
     'ALTER TYPE mood RENAME TO temper',
     'ALTER FUNCTION twice SECURITY DEFINER',
     'DROP INDEX t_twice_idx',
+    'CREATE VIEW oddly_named AS SELECT random() AS ":funcid"',
     'ALTER TABLE parted DETACH PARTITION part',
   ])('detects %s, with the same result as a full load', async change => {
     await direct.query(change);
@@ -130,6 +133,60 @@ describe('reading the changes to the catalog', () => {
     expect(await refresh(index, direct)).toBeNull();
   });
 
+  /** Creates a name in two schemas, and makes the objects differ in each way that a RowDescription does not show. */
+  async function expectAmbiguitiesAreFound(): Promise<void> {
+    for (const [change, isAmbiguous] of [
+      ['CREATE SCHEMA a CREATE TABLE twin (c text); CREATE SCHEMA b CREATE TABLE twin (c text)', false],
+      ['ALTER TABLE a.twin ALTER c TYPE text COLLATE "C"', true],
+      ['CREATE TABLE twin ()', true],
+      ['DROP TABLE twin', true],
+      ['ALTER TABLE a.twin RENAME TO single', false],
+      ['CREATE DOMAIN a.d AS text; CREATE TABLE a.twin (c a.d)', true],
+      ['ALTER TABLE b.twin ALTER c TYPE a.d', false],
+      ['DROP TABLE a.twin; CREATE DOMAIN b.d AS text', true],
+      ['DROP DOMAIN b.d; CREATE COLLATION a.c FROM "C"', false],
+      ['CREATE COLLATION b.c FROM "C"', true],
+      ['DROP SCHEMA a, b CASCADE', false],
+    ] as const) {
+      await direct.query(change);
+      await refresh(index, direct);
+      const results = [await direct.query(buildResultTypeSql(index))].flat();
+      expect([change, results.some(({ rows }) => rows.length > 0)]).toEqual([change, isAmbiguous]);
+    }
+  }
+
+  test('finds result types that depend on the search path', expectAmbiguitiesAreFound);
+
+  test('reads an unchanged table only for the fingerprint, and only once', async () => {
+    const tableCount = 300;
+    /** Runs the statements twice, and returns the rows of these catalogs that they read once the caches are warm. */
+    const countRowsRead = async (catalogs: string, statements: string): Promise<number> => {
+      const count = `SELECT sum(pg_stat_get_xact_tuples_returned(id)) FROM unnest('{${catalogs}}'::regclass[]) catalog,
+        unnest(ARRAY(SELECT indexrelid FROM pg_index WHERE indrelid = catalog) || catalog::oid) id`;
+      const results = [await direct.query(`${statements}; RESET ALL; ${count};`.repeat(2))].flat();
+      const [before, after] = results.flatMap(({ rows }) => rows[0]?.sum ?? []);
+      return after - before;
+    };
+    const measure = async (): Promise<readonly [fingerprint: number, rest: number]> => {
+      await direct.query('VACUUM ANALYZE pg_class, pg_attribute, pg_type, pg_depend');
+      await refresh(index, direct);
+      const rest = `${buildResultTypeSql(index)}; ${PREFER_INDEXES_SQL}; EXECUTE catalog_objects (16384, 17407)`;
+      return [
+        await countRowsRead('pg_class', `${PREFER_SCANS_SQL}; EXECUTE catalog_fingerprint`),
+        await countRowsRead('pg_class,pg_attribute,pg_type,pg_depend,pg_proc', rest),
+      ];
+    };
+    const [, restBefore] = await measure();
+    await direct.query(Array.from({ length: tableCount }, (_, i) => `CREATE TABLE unchanged_${i} (i int)`).join(';'));
+    const [fingerprint, rest] = await measure();
+    // The planner may choose a scan that includes the built-in relations.
+    const { rowCount } = await direct.query('SELECT FROM pg_class');
+    expect(fingerprint).toBeGreaterThanOrEqual(tableCount);
+    expect(fingerprint).toBeLessThan(rowCount! + tableCount / 2);
+    expect(rest - restBefore).toBeLessThan(tableCount / 2);
+    expect(rest).toBeLessThan(1_000);
+  });
+
   test('reads only the neighbors of a new table', async () => {
     for (let tenant = 0; tenant < 8; tenant++) await direct.query(buildTenantSql(tenant));
     const countRelations = async (): Promise<number | undefined> =>
@@ -139,6 +196,8 @@ describe('reading the changes to the catalog', () => {
     expect(await countRelations()).toBeLessThan(350);
     expect([index.relations.named('one_more').length, index.relations.named('ledger_0').length]).toEqual([1, 8]);
   });
+
+  test('finds result types that depend on the search path among many shared names', expectAmbiguitiesAreFound);
 });
 
 test.each([
