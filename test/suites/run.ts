@@ -66,7 +66,7 @@ export async function runModules(
       rmSync(target.directory, { recursive: true });
       const stored: ModuleRun = { ...outcome, replicaReads: (await countReplicaReads(cluster)) - readsBefore };
       writeFileSync(toFile(directory, module, `${side}.json`), JSON.stringify(stored));
-      const seconds = Math.round((performance.now() - startedAtMs) / 1000);
+      const seconds = ((performance.now() - startedAtMs) / 1000).toFixed(1);
       process.stderr.write(
         `${module}, ${side}: ${outcome.error ?? `${Object.keys(outcome.results).length} tests`} in ${seconds} s\n`,
       );

@@ -116,10 +116,10 @@ test.each([1, MAX_DEFERRED_TEXTS + 1])(
   'a burst of %i texts keeps a setting from a table that the router never sees',
   async texts => {
     const [client, other, locker] = [await connect(), await connect(), await connectDirectly(fixture)];
+    const direct = await connectDirectly(fixture);
     // No router can read the catalog now.
     await locker.query('BEGIN; LOCK pg_enum');
-    await sql(
-      fixture.primary,
+    await direct.query(
       'CREATE TABLE unseen (a text); CREATE TRIGGER fired AFTER INSERT ON unseen EXECUTE FUNCTION stateful()',
     );
     const reads = Array.from({ length: texts - 1 }, (_, i) => `SELECT a AS c${i} FROM unseen`);

@@ -2,21 +2,20 @@ import { expect, test } from 'vitest';
 import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
 import {
+  blockCatalogRefresh,
   fixture,
   killPrimaryAndFailOver,
   setUp,
   useFailoverFixture,
   waitForCatalog,
 } from '../support/failover-fixture.ts';
-import { connectDirectly } from '../support/statement-results.ts';
 
 useFailoverFixture();
 
 test('G6: a failover before a deferred audit closes only the session whose statement could leave state', async () => {
   const [plain, locking] = [await connectClient(fixture), await connectClient(fixture)];
   await waitForCatalog(plain);
-  // No router can read this primary's catalog any more.
-  await (await connectDirectly(fixture)).on('error', () => undefined).query('BEGIN; LOCK pg_enum');
+  await blockCatalogRefresh();
   await setUp('CREATE TABLE unseen (locked bool DEFAULT pg_try_advisory_lock(1))');
   for (const sql of ['BEGIN', 'CREATE SCHEMA s', 'CREATE TABLE s.t ()', 'TABLE s.t', 'DROP SCHEMA s CASCADE', 'COMMIT'])
     await plain.query(sql);
