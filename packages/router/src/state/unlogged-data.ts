@@ -6,8 +6,8 @@ import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 
-/** A session with more unverified SQL texts than this is assumed to have used unlogged data. */
-const MAX_UNVERIFIED_TEXTS = 256;
+/** A session with more unverified SQL texts than this is assumed to have used unlogged data, if there is any. */
+export const MAX_UNVERIFIED_TEXTS = 256;
 
 /** Returns true for a text whose relations are unknown, for example because it was too long for the parser. */
 const isUnparsed = ({ fingerprint, parsed }: StatementCacheEntry): boolean =>
@@ -21,6 +21,8 @@ export class UnloggedDataTracker {
    * UNLOGGED TABLE.
    */
   #unverifiedTexts: Set<StatementCacheEntry> | null = null;
+  /** True if older texts have been dropped from that set to keep it within its limit. */
+  #hasDroppedTexts = false;
 
   get finding(): CatalogFinding {
     if (this.#isUsed) return 'yes';
@@ -43,7 +45,9 @@ export class UnloggedDataTracker {
       if (unloggedData.unknownNames.length === 0 && !isUnparsed(text) && (!usedStaleCatalog || isOnlyDdl)) continue;
       this.#unverifiedTexts ??= new Set();
       this.#unverifiedTexts.add(text.binding?.template ?? text);
-      this.#isUsed ||= this.#unverifiedTexts.size > MAX_UNVERIFIED_TEXTS;
+      if (this.#unverifiedTexts.size <= MAX_UNVERIFIED_TEXTS) continue;
+      this.#unverifiedTexts.delete(this.#unverifiedTexts.values().next().value!);
+      this.#hasDroppedTexts = true;
     }
   }
 
@@ -61,11 +65,14 @@ export class UnloggedDataTracker {
     for (const text of texts) {
       classifier.reclassifyIfStale(text);
       const { isUsed, unknownNames } = text.parsed.unloggedData;
-      this.#isUsed ||= isUsed || (isUnparsed(text) && catalog.lookup.snapshot?.hasUnloggedTables === true);
-      if (hasUncommittedWrites && unknownNames.length > 0) continue;
+      const mayUseAny = this.#hasDroppedTexts || isUnparsed(text);
+      this.#isUsed ||= isUsed || (mayUseAny && catalog.lookup.snapshot?.hasUnloggedTables === true);
+      if (hasUncommittedWrites && (unknownNames.length > 0 || this.#hasDroppedTexts)) continue;
       catalog.recordUse(unknownNames);
       if (!catalog.isStale && catalog.areKnownMissing(unknownNames)) texts.delete(text);
     }
-    if (texts.size === 0) this.#unverifiedTexts = null;
+    if (texts.size > 0) return;
+    this.#unverifiedTexts = null;
+    this.#hasDroppedTexts = false;
   }
 }
