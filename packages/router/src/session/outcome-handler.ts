@@ -200,7 +200,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     if (request.effects.length + this.#statelessTables.size > 0)
-      updateStatelessTables(this.#statelessTables, entry, status);
+      updateStatelessTables(this.#statelessTables, entry, status, state.pins.has('temporary objects'));
     this.#trackSequenceValues(entry, description);
     // A signal to that process must reach this client's statements, and no other's.
     if (description.readsBackendPid && !entry.failed) state.pins.add('its process ID');

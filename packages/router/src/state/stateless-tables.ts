@@ -13,8 +13,11 @@ export function updateStatelessTables(
   names: Set<string>,
   { request, failed }: InFlightRequest,
   status: TransactionStatus,
+  hadTemporaryObjects: boolean,
 ): void {
   if (failed || status === 'I' || request.statements.some(mayRedefineTable)) return names.clear();
+  // A definition may take code from another temporary object, through its type or a name that the object hides.
+  if (hadTemporaryObjects && names.size === 0) return;
   for (const effect of request.effects)
     if (effect.kind === 'temporary-object' && effect.statelessTable && names.size < MAX_STATELESS_TABLES)
       names.add(effect.statelessTable);

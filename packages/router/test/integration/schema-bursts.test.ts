@@ -138,6 +138,7 @@ test.each([
   ['LIKE', temporary('job (LIKE model INCLUDING DEFAULTS)')],
   ['LIKE, twice', temporary('first (LIKE model INCLUDING ALL)'), temporary('job (LIKE first INCLUDING ALL)')],
   ['IF NOT EXISTS', temporary('job (LIKE model INCLUDING ALL)'), temporary('IF NOT EXISTS job ()')],
+  ['LIKE and a hidden table', temporary('t9 (LIKE model INCLUDING ALL)'), temporary('job (LIKE t9 INCLUDING ALL)')],
   ['a later trigger', temporary('job ()'), 'CREATE TRIGGER fired AFTER INSERT ON job EXECUTE FUNCTION stateful()'],
   [
     'a rename',
