@@ -186,6 +186,7 @@ export class ConnectionReleaser implements ReclaimableSession {
         // Transaction mode does not preserve session state. Close the connection, so that no other client sees that
         // state.
         state.pins.clear();
+        state.stopAwaitingCatalog();
         backends.detach(primary);
         primary.discard(new Error('the session left state on its connection'));
         return true;

@@ -8,6 +8,7 @@ import {
   connectClient,
   lastRoute,
   type ProxyFixture,
+  startExtraProxy,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
 import { buildSchemaWorkloadSetup, SCHEMA_WORKLOADS } from '../../../../test/support/schema-workloads.ts';
@@ -130,6 +131,16 @@ test.each([1, MAX_DEFERRED_TEXTS + 1])(
     await expectOwnSetting(client, other);
   },
 );
+
+test('a deferred audit does not delay a switchover after transaction mode has closed its backend', async () => {
+  const other = await startExtraProxy(fixture, { poolMode: 'transaction' });
+  const client = await connectClient(other);
+  await untilOnReplica(client);
+  await runAndReadLog(client, ['BEGIN', 'CREATE TABLE fresh ()', 'TABLE fresh', 'CREATE TEMP TABLE kept ()', 'COMMIT']);
+  await until('the session is idle', async () => other.proxy.busyOnPrimaryCount === 0);
+  await client.end();
+  await fixture.extraProxies.pop()!.stop();
+});
 
 const temporary = (definition: string): string => `CREATE TEMP TABLE ${definition} ON COMMIT DROP`;
 
