@@ -175,7 +175,8 @@ export class SessionAuditor {
     if (state.pins.needsAudit) this.#blockOnAudit(this.#auditPrimary(primary));
     // During a series of migrations, a busy session would otherwise never leave its backend to others.
     else if (state.pins.awaitsCatalog && this.#mustCatchUp(primary) && queue.head?.progress.claimCatalogWait())
-      this.#waiter.blockOnCancellable(queue.head, this.#nextReview!);
+      if (primary.pool?.isExhausted || state.awaitingCatalog?.claimWait())
+        this.#waiter.blockOnCancellable(queue.head, this.#nextReview!);
     return !this.#waiter.isWaiting;
   }
 

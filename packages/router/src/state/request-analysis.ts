@@ -139,6 +139,8 @@ export const MAX_UNKNOWN_TEXTS = 1_000;
  */
 export const MAX_DEFERRED_TEXTS = 200;
 const MAX_DEFERRAL_MS = 1_000;
+/** Two polls suffice for a deferred audit. If they are slow, further waits would delay every request of the session. */
+const MAX_CATALOG_WAITS = 3;
 
 /** `after-own-definition` means that the request has succeeded in a transaction that may have defined its functions. */
 export type UnknownRun = 'ordinary' | 'after-own-definition' | 'audit-deferred';
@@ -155,6 +157,12 @@ export class RequestsAwaitingCatalog {
   #endedAtMs = Number.POSITIVE_INFINITY;
   /** The texts whose audit is deferred until the catalog has arrived, and the time of the first (monotonic clock). */
   #deferred: { readonly texts: Set<StatementCacheEntry>; readonly sinceMs: number } | null = null;
+  #waitCount = 0;
+
+  /** Returns true if one more request may wait for the catalog because of the deferred audit. */
+  claimWait(): boolean {
+    return this.#waitCount++ < MAX_CATALOG_WAITS;
+  }
 
   get hasDeferredAudit(): boolean {
     return this.#deferred !== null;

@@ -2,7 +2,7 @@
 
 import { readFileSync } from 'node:fs';
 import type pg from 'pg';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -131,6 +131,14 @@ test.each([1, MAX_DEFERRED_TEXTS + 1])(
     await expectOwnSetting(client, other);
   },
 );
+
+test('a burst goes on while the catalog does not arrive', { timeout: 25_000 }, async () => {
+  const [client, locker] = [await connect(), await connectDirectly(fixture)];
+  onTestFinished(() => locker.end());
+  await locker.query('BEGIN; LOCK pg_enum');
+  await client.query('CREATE TABLE unread (i int)');
+  for (let i = 0; i < 3 * MAX_DEFERRED_TEXTS; i++) await client.query(`DELETE FROM unread AS a${i}`);
+});
 
 test('a deferred audit does not delay a switchover after transaction mode has closed its backend', async () => {
   const other = await startExtraProxy(fixture, { poolMode: 'transaction' });
