@@ -42,6 +42,10 @@ export class CatalogCache {
     return this.#poller.hasPostponedPoll;
   }
 
+  get isAwaited(): boolean {
+    return this.#poller.isAwaited;
+  }
+
   get isUnavailable(): boolean {
     return this.#poller.isUnavailable;
   }

@@ -194,6 +194,11 @@ export class CatalogPoller {
     return this.#postponement !== null;
   }
 
+  /** True if a statement waits for the copy to be up to date. */
+  get isAwaited(): boolean {
+    return [...this.#loadWaiters.values()].includes('up-to-date');
+  }
+
   /** True if statements have run in the database recently. */
   get isInUse(): boolean {
     return this.#isPolling;
@@ -555,8 +560,7 @@ export class CatalogPoller {
   /** Waits until the next poll is due, which is sooner if statements are waiting. */
   async #pause(): Promise<void> {
     if (this.#failingSinceMs !== null) return void (await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible'));
-    const isAwaited = [...this.#loadWaiters.values()].includes('up-to-date');
-    const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && !isAwaited;
+    const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && !this.isAwaited;
     if (isPostponed || (!this.#isPollUrgent && this.#unreadTableChanges === 0)) await this.#awaitPeriodicPoll();
     const backoffMs = this.#nextPollAtMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');

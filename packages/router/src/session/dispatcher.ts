@@ -319,11 +319,13 @@ export class RequestDispatcher {
 
   /**
    * A session's first read after its changes waits, because it usually ends a setup, and the session may leave before a
-   * later reload has cleared its backend for others. Further ones wait only if they ask for a replica.
+   * later reload has cleared its backend for others. Further ones wait only if they ask for a replica, or if
+   * another session waits, for which the catalog would otherwise be stale again after each reload.
    */
   #waitsForOwnChanges(request: ClientRequest, description: RequestDescription): boolean {
     if (!this.#mayWaitForCatalog(request, description)) return false;
-    const { state } = this.#components;
+    const { state, catalog } = this.#components;
+    if (catalog.isAwaited) return true;
     const routes = [state.routerSettings.route, state.transaction?.hints.route, request.texts[0]?.parsed.hints.route];
     return this.#readsAfterOwnChanges++ === 0 || state.hasSnapshotOnReplica || routes.includes('replica');
   }

@@ -113,6 +113,21 @@ test('the first read after a change waits for the catalog, and so does each that
   }
 });
 
+test('a burst pauses at its next read while another client waits for the catalog', async () => {
+  const [migrator, reader, locker] = [await connect(), await connect(), await connectDirectly(fixture)];
+  await runAndReadLog(migrator, [`CREATE SCHEMA s${++serial}`, 'TABLE t0']);
+  await locker.query('BEGIN; LOCK pg_enum');
+  await migrator.query(`CREATE SCHEMA s${++serial}`);
+  const reads = [];
+  for (const client of [reader, migrator]) {
+    reads.push(client.query('TABLE t0'));
+    // The router receives the read during this round trip.
+    await locker.query('SELECT');
+  }
+  await Promise.all([...reads, locker.end()]);
+  expect(await lastRoute(migrator)).toMatch(/^n2/);
+});
+
 test.each([1, MAX_DEFERRED_TEXTS + 1])(
   'a burst of %i texts keeps a setting from a table that the router never sees',
   async texts => {
