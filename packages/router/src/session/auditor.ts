@@ -29,6 +29,8 @@ export class SessionAuditor {
   isAuditingPrimary = false;
   /** The state that code on the primary may have changed since the last audit. */
   #changedByCode: 'nothing' | 'custom-settings' | 'anything' = 'nothing';
+  /** True from when the catalog shows side effects of deferred requests until their audit has ended. */
+  #hasDeferredSideEffects = false;
   #isConfirmingPins = false;
   /** True if code that ran on a replica may have changed session settings on the replica's connection. */
   #replicaNeedsAudit = false;
@@ -150,6 +152,7 @@ export class SessionAuditor {
     const isUrgent =
       context.options.poolMode === 'transaction' || context.topologyTracker.topology.primary.kind === 'draining';
     if (state.pins.areUnconfirmed && isUrgent) state.pins.requireAudit();
+    if (isUrgent && state.pins.hasState && state.awaitingCatalog?.hasDeferredAudit) this.#changedByCode = 'anything';
     if (
       state.pins.needsAudit ||
       state.settings.needsReadBack ||
@@ -185,7 +188,7 @@ export class SessionAuditor {
     const { state, classifier, catalog } = this.#components;
     const requests = state.awaitingCatalog;
     if (requests === null) return;
-    requests.recordTransactionEnd();
+    const endedAtMs = requests.recordTransactionEnd();
     const mustCatchUp = this.#mustCatchUp(primary);
     const isPostponed =
       requests.hasDeferredAudit && !mustCatchUp && catalog.hasPostponedPoll && this.schemaChanges.isInBurst;
@@ -201,6 +204,10 @@ export class SessionAuditor {
       return;
     }
     state.stopAwaitingCatalog();
+    this.#hasDeferredSideEffects = requests.hasDeferredSideEffects;
+    // Beside other sessions' bursts, the catalog may never be entirely up to date.
+    if (requests.hasDeferredAudit && catalog.confirmChangesUntil(endedAtMs))
+      state.unloggedData.conclude(classifier, catalog);
     const settingNames = effects?.settingNames ?? [];
     const sideEffects = maxSideEffectLevel(
       effects?.sideEffects ?? 'nothing',
@@ -253,7 +260,7 @@ export class SessionAuditor {
         if (state.pins.needsAudit) state.pins.applyAudit(await queryPins(primary, state));
       });
     } finally {
-      this.isAuditingPrimary = false;
+      this.isAuditingPrimary = this.#hasDeferredSideEffects = false;
     }
   }
 
@@ -280,6 +287,7 @@ export class SessionAuditor {
         return state.pins.applyAudit(state.pins.worstAuditResult);
       }
       state.recordUnauditedRequests(unaudited);
+      if (this.#hasDeferredSideEffects) state.recordStatefulCodeLost();
       if (needsReadBack) state.recordReadBackLost();
       if (!wasRefused) return;
       state.settings.recordRefusalByReplica();

@@ -194,8 +194,10 @@ export class RequestsAwaitingCatalog {
     this.#endedAtMs = Number.POSITIVE_INFINITY;
   }
 
-  recordTransactionEnd(): void {
+  /** Returns the time of the first call since the latest request (monotonic clock). */
+  recordTransactionEnd(): number {
     this.#endedAtMs = Math.min(this.#endedAtMs, performance.now());
+    return this.#endedAtMs;
   }
 
   /** True if a text itself calls a user-defined function, or has a DO block. */

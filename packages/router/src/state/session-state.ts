@@ -534,6 +534,10 @@ class State {
     this.asynchronousCommit = commit;
   }
 
+  recordStatefulCodeLost(): void {
+    this.#loss.ranStatefulCode = true;
+  }
+
   recordLoss(lost: LostSessionState): void {
     this.#loss.pins.add(lost);
   }
@@ -575,7 +579,7 @@ class State {
         !transaction.recordedRequests.some(({ request }) => describeRequest(request).hasRollback));
     this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
     this.recordBackendStateLost();
-    if (hasSideEffects) this.#loss.ranStatefulCode = true;
+    if (hasSideEffects) this.recordStatefulCodeLost();
     if (this.settings.needsReadBack) this.recordReadBackLost();
     this.routerSettingScopes.applyStatements(statements, false, false);
     this.#enter('I', null);

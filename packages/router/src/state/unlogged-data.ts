@@ -63,16 +63,25 @@ export class UnloggedDataTracker {
     const texts = this.#unverifiedTexts;
     if (texts === null) return;
     for (const text of texts) {
-      classifier.reclassifyIfStale(text);
-      const { isUsed, unknownNames } = text.parsed.unloggedData;
-      const mayUseAny = this.#hasDroppedTexts || isUnparsed(text);
-      this.#isUsed ||= isUsed || (mayUseAny && catalog.lookup.snapshot?.hasUnloggedTables === true);
+      this.#classifyAgain(text, classifier, catalog);
+      const { unknownNames } = text.parsed.unloggedData;
       if (hasUncommittedWrites && (unknownNames.length > 0 || this.#hasDroppedTexts)) continue;
       catalog.recordUse(unknownNames);
       if (!catalog.isStale && catalog.areKnownMissing(unknownNames)) texts.delete(text);
     }
-    if (texts.size > 0) return;
+    if (texts.size === 0) this.conclude(classifier, catalog);
+  }
+
+  /** Verifies all texts. Call this only if a poll has begun and ended since their transactions ended. */
+  conclude(classifier: SqlClassifier, catalog: CatalogCache): void {
+    for (const text of this.#unverifiedTexts ?? []) this.#classifyAgain(text, classifier, catalog);
     this.#unverifiedTexts = null;
     this.#hasDroppedTexts = false;
+  }
+
+  #classifyAgain(text: StatementCacheEntry, classifier: SqlClassifier, { lookup }: CatalogCache): void {
+    classifier.reclassifyIfStale(text);
+    const mayUseAny = this.#hasDroppedTexts || isUnparsed(text);
+    this.#isUsed ||= text.parsed.unloggedData.isUsed || (mayUseAny && lookup.snapshot?.hasUnloggedTables === true);
   }
 }
