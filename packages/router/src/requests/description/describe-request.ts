@@ -54,20 +54,13 @@ const FORM_INDEX_BY_TYPE = Int8Array.from({ length: 256 }, (_, type) => FORM_TYP
  */
 function getForm(request: ClientRequest): number | string | null {
   const { texts, messages, statements } = request;
-  if (
-    !request.complete ||
-    request.isTruncated ||
-    request.runsUnknownSql ||
-    request.usedStaleCatalog ||
-    texts.length !== 1
-  )
-    return null;
+  if (!request.complete || request.isTruncated || request.runsUnknownSql || texts.length !== 1) return null;
   const { parsed } = texts[0]!;
   const hasLatestClassification =
     request.destination === parsed.destination &&
     (request.executedTexts.length === 0 || statements === parsed.statements);
   if (!hasLatestClassification || messages.length === 0 || messages.length > MAX_FORM_MESSAGES) return null;
-  let form = mayUseTransactionTime(request) ? 2 : 1;
+  let form = (mayUseTransactionTime(request) ? 2 : 1) + (request.usedStaleCatalog ? 2 : 0);
   for (const message of messages) {
     const { type, chunk, start, statement, targetsPortal } = message;
     const index = FORM_INDEX_BY_TYPE[type] ?? -1;
