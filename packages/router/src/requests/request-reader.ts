@@ -1,14 +1,11 @@
 // Builds requests from a client's messages: classifies their SQL, resolves the names of prepared statements and
 // portals, and performs the steps that `decideProtocolStep` returns. Everything that a client sends passes here first.
 
-import { setImmediate as nextTurn } from 'node:timers/promises';
 import { routeReason } from '@understudy/core/routing';
 import {
   type AnalyzedText,
-  findScriptResets,
   getSoleTransactionControl,
   isEndOfTransaction,
-  MAX_RESETS,
   type ParsedQuery,
   type SessionEffect,
   type SqlClassifier,
@@ -26,13 +23,7 @@ import {
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
-import {
-  messageTooLargeError,
-  queryCanceledError,
-  type RouterFailure,
-  tooManyPreparedStatementsError,
-  tooManyResetsError,
-} from '../errors.ts';
+import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import { type RouterOptions } from '../options.ts';
 import {
   addSqlTextToRequest,
@@ -40,16 +31,20 @@ import {
   appendMessage,
   type ClientMessage,
   type ClientRequest,
-  containsDeallocateAll,
   createRequest,
   endRequest,
-  isDeallocateAllEffect,
   MAX_IDLE_REQUEST_BYTES,
   markRunsUnknownSql,
   onlyPreparesStatements,
 } from './client-request.ts';
+import {
+  applyDeallocations,
+  getDeallocatedName,
+  getNameDeallocatedByQuery,
+  retargetDeallocate,
+} from './deallocation.ts';
 import { customSettingNamesDefinedBy } from './description/statements.ts';
-import { withDeallocateSql } from './empty-statement.ts';
+import { LongTextScan, SCAN_STEP_BYTES } from './long-text-scan.ts';
 import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
 import {
   decideProtocolStep,
@@ -59,7 +54,7 @@ import {
   type RequestOutcome,
   type SessionStanding,
 } from './protocol-state.ts';
-import { PortalNames, PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
+import { PortalNames, PreparedStatementNames } from './statement-names.ts';
 
 const { readName, readDescribeOrCloseTarget } = frontend;
 
@@ -72,9 +67,6 @@ const MAX_STATEMENT_BYTES = 256 * 1024 * 1024;
 const MAX_PENDING_NAMES = 1_000;
 /** The most messages that one execution of a statement takes: Close, Parse, Describe, Bind, Describe, Execute. */
 const MAX_MESSAGES_PER_EXECUTION = 6;
-
-/** A longer text is scanned in steps of this size, between which the router serves other clients. */
-const SCAN_STEP_BYTES = 32 * 1024;
 
 type ReaderLimits = Pick<RouterOptions, 'maxBatchBytes' | 'maxAnalyzedBytes'>;
 
@@ -111,12 +103,6 @@ export interface RequestReceiver {
   nowMs(): number;
 }
 
-/** The scan of the long text in the first deferred message. It ends with one of these fields. */
-interface LongTextScan {
-  analyze?: () => AnalyzedText;
-  error?: RouterFailure;
-}
-
 /** Like `REFUSED_MESSAGE_TYPE`, for a message that ends its request. */
 const REFUSED_QUERY_TYPE = -2;
 
@@ -134,7 +120,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   readonly #classifier: SqlClassifier;
   readonly #textCache: QueryTextCache;
   readonly #limits: ReaderLimits;
-  #longText: LongTextScan | null = null;
+  /** The scan of the text in the first deferred message. */
+  #longText: Readonly<LongTextScan> | null = null;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new PortalNames();
   #state: ProtocolState = 'idle';
@@ -174,8 +161,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   /** Stops the scan of a long text, if there is one, and fails its request. */
   cancelScan(): void {
-    if (this.#longText === null || this.#longText.analyze) return;
-    this.#longText.error = queryCanceledError();
+    if (!this.#longText?.cancel()) return;
     this.#openRequest?.progress.recordCancel();
     this.#openRequest?.progress.recordPossiblyMissedCancel();
   }
@@ -321,11 +307,13 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
           this.#complete(appendMessage(this.#request!, END_OF_PART), 'part');
           break;
         case 'queue':
-        case 'queue-for-primary':
+        case 'queue-for-primary': {
+          const request = this.#request!;
           if (action !== 'queue')
-            this.#request!.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('incomplete-request') });
-          this.#receiver.onRequest(this.#request!);
+            request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('incomplete-request') });
+          this.#receiver.onRequest(request);
           break;
+        }
         default:
           action satisfies 'none';
       }
@@ -436,28 +424,18 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   #analyzeIfUnusual(chunk: Buffer, start: number, end: number): AnalyzedText | null {
     if (!this.#receiver.canScanSql(chunk, start, end)) return this.#classifier.createUnknown('read-otherwise');
     if (end - start <= Math.min(SCAN_STEP_BYTES, this.#limits.maxAnalyzedBytes)) return null;
-    if (this.#longText?.analyze) return this.#longText.analyze();
-    this.#longText = {};
-    this.#deferUntil(this.#runScan(this.#longText, chunk.subarray(start, end)));
+    if (this.#longText?.state.kind === 'scanned') return this.#longText.state.analyze();
+    this.#scanLongText(chunk.subarray(start, end));
     return null;
   }
 
-  async #runScan(scan: LongTextScan, sql: Buffer): Promise<void> {
-    for (const steps = this.#scanInSteps(sql); !scan.error; await nextTurn()) {
-      const step = steps.next();
-      if (step.done) return void Object.assign(scan, step.value);
-    }
-  }
-
-  *#scanInSteps(sql: Buffer): Generator<void, LongTextScan> {
-    const analyze = yield* this.#classifier.analyzeInSteps(sql, SCAN_STEP_BYTES, this.#limits.maxAnalyzedBytes);
-    if (analyze !== null) return { analyze };
-    const resets = yield* findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES, effect =>
-      this.#receiver.countStartupResets(effect),
-    );
-    if (resets === null) return { error: tooManyResetsError(MAX_RESETS) };
-    if (resets.soleCommand) return { analyze: () => this.#classifier.analyze(resets.soleCommand!) };
-    return { analyze: () => this.#classifier.createUnknown('too-long', resets) };
+  #scanLongText(sql: Buffer): void {
+    this.#longText = new LongTextScan(sql, {
+      classifier: this.#classifier,
+      maxAnalyzedBytes: this.#limits.maxAnalyzedBytes,
+      countStartupResets: effect => this.#receiver.countStartupResets(effect),
+    });
+    this.#deferUntil(this.#longText.ended);
   }
 
   /** The classifier decodes names as UTF-8, and the router must know the name of a setting to read it back. */
@@ -472,7 +450,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const { chunk, start, end } = message;
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
-    if (this.#longText?.error) return this.#refuse(this.#longText.error.toErrorResponse(), 'query');
+    if (this.#longText?.state.kind === 'failed')
+      return this.#refuse(this.#longText.state.error.toErrorResponse(), 'query');
     const { parserReplacement } = this.#classifier;
     let analyzed = this.#analyzeIfUnusual(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.hasDeferredMessages) return;
@@ -514,7 +493,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   #applyQuery(request: ClientRequest, message: MessageDraft, { classification: sql, traits }: AnalyzedText): void {
     if (traits !== 0) addTextTraits(request, traits);
     message.statement = this.#findExistingStatement(getNameDeallocatedByQuery(sql));
-    if (sql.parsed.effects.length > 0) message.nameChange = this.#applyDeallocations(sql, message.statement, request);
+    if (sql.parsed.effects.length > 0)
+      message.nameChange = applyDeallocations(this.#statementNames, sql, message.statement, request);
     this.#removeUnnamedStatement(request);
     addSqlTextToRequest(request, sql, true);
   }
@@ -531,33 +511,14 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return statement?.state === 'refused' ? null : statement;
   }
 
-  /** Removes the names of the prepared statements that `sql` deallocates when it is executed. */
-  #applyDeallocations(
-    sql: StatementCacheEntry,
-    target: ClientPreparedStatement | null,
-    request: ClientRequest,
-  ): StatementNameChange | null {
-    if (target === null && !containsDeallocateAll(sql)) return null;
-    const change =
-      target === null
-        ? this.#statementNames.removeAll(request)
-        : this.#statementNames.remove([target.clientName], request);
-    const deallocateIndex = sql.parsed.statements.findIndex(
-      statement => statement.kind === 'session' && (target !== null || isDeallocateAllEffect(statement.effect)),
-    );
-    return {
-      reportOutcome: (ok, completedCount) =>
-        change.reportOutcome(ok || completedCount > deallocateIndex, completedCount),
-    };
-  }
-
   #handleParse(message: MessageDraft): void {
     const { chunk, start, end } = message;
     const name = readName(chunk, start + FRAME_HEADER_BYTES, end);
     const nameEnd = start + FRAME_HEADER_BYTES + name.length;
     const textEnd = Uint8Array.prototype.indexOf.call(chunk, 0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
-    if (this.#longText?.error) return this.#refuse(this.#longText.error.toErrorResponse(), 'statement', name);
+    if (this.#longText?.state.kind === 'failed')
+      return this.#refuse(this.#longText.state.error.toErrorResponse(), 'statement', name);
     if (name !== '') {
       // Earlier requests may close statements. Waiting also slows down a client that reads no responses.
       const isAtLimit =
@@ -665,7 +626,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     if (request === null) return;
     addSqlTextToRequest(request, sql, true);
     const deallocated = statement.deallocates && this.#findExistingStatement(statement.deallocates.clientName);
-    if (sql.parsed.effects.length > 0) message.nameChange = this.#applyDeallocations(sql, deallocated, request);
+    if (sql.parsed.effects.length > 0)
+      message.nameChange = applyDeallocations(this.#statementNames, sql, deallocated, request);
     this.#add(request, message);
   }
 
@@ -692,44 +654,6 @@ function mayCopyIn({ parsed, fingerprint }: StatementCacheEntry): boolean {
   if (parsed.reason.code === 'unparsable') return Buffer.from(fingerprint).includes('copy');
   for (const { kind, reason } of parsed.statements) if (reason.code === 'copy-in' || kind === 'unknown') return true;
   return false;
-}
-
-/**
- * Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be
- * translated, because the statement may have a different name on the backend.
- */
-function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
-  const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
-  return effect?.kind === 'deallocate' ? effect.name : null;
-}
-
-/**
- * Returns the statement name if the text has one `DEALLOCATE name`, and otherwise only SAVEPOINT and RELEASE. psqlODBC
- * sends this in a transaction, so that an error would not abort it.
- */
-function getNameDeallocatedAmongSavepoints({ parsed: { statements, effects } }: StatementCacheEntry): string | null {
-  const [effect] = effects;
-  if (effect?.kind !== 'deallocate') return null;
-  const savepointCommands = statements.filter(
-    statement => statement.kind === 'transaction' && ['savepoint', 'release'].includes(statement.control.kind),
-  );
-  return savepointCommands.length === statements.length - 1 ? effect.name : null;
-}
-
-const getNameDeallocatedByQuery = (sql: StatementCacheEntry): string | null =>
-  getDeallocatedName(sql) ?? getNameDeallocatedAmongSavepoints(sql);
-
-/**
- * Returns the prepared DEALLOCATE as it must run now. The text that a backend needs depends on whether the name belongs
- * to a protocol-level statement (`target`), and that may have changed since the Parse.
- */
-function retargetDeallocate(
-  statement: ClientPreparedStatement,
-  target: ClientPreparedStatement | null,
-): ClientPreparedStatement {
-  if ((target === null) === (statement.deallocates === null)) return statement;
-  const text = target === null ? statement.text : withDeallocateSql(statement.text);
-  return { ...statement, text, backendStatement: null, deallocates: target };
 }
 
 function createMessage(type: number, chunk: Buffer): MessageDraft {
