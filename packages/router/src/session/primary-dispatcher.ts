@@ -24,7 +24,9 @@ import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
+import type { RequestDescription } from '../requests/description/request-description.ts';
 import { pinsSessionToBackend } from '../requests/description/statements.ts';
+import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionCheckout } from './checkout.ts';
@@ -76,28 +78,37 @@ export class PrimaryDispatcher {
     if (primary.kind !== 'draining') return primary.kind === 'open' ? primary.server : null;
     if (request.effects.some(createsPin) || request.statements.some(({ reason }) => reason.code === 'maintenance'))
       return null;
-    return primaryDrain.admits(this.#getKind(request), request.arrivedAtMs) ? primary.server : null;
+    return primaryDrain.admits(this.#getKind(request, describeRequest(request)), request.arrivedAtMs)
+      ? primary.server
+      : null;
   }
 
   /** Returns null for a single statement. Drivers may send BEGIN with the first statement, so the last text counts. */
-  #getKind(request: ClientRequest): PrimaryTransaction['kind'] | null {
-    const { statusAfter } = request.description ?? describeRequest(request);
-    const staysOpen = !request.complete || statusAfter[this.#components.state.status] !== 'I';
-    return staysOpen || mayCommitWithUnknownXid(request) ? (request.texts.at(-1)?.runStats ?? null) : null;
+  #getKind(request: ClientRequest, description: RequestDescription): PrimaryTransaction['kind'] | null {
+    const staysOpen = !request.complete || description.statusAfter[this.#components.state.status] !== 'I';
+    return staysOpen || mayCommitWithUnknownXid(request, description) ? (request.texts.at(-1)?.runStats ?? null) : null;
   }
 
   /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
   dispatch(plan: RequestPlan, reason: RouteReason): DispatchResult {
-    const { request, description } = plan;
-    const { context, state, backends, inFlight, responder } = this.#components;
+    const { context, state, inFlight, snapshots } = this.#components;
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
-    this.#components.snapshots.releaseIfUnused();
-    const { topology } = context.topologyTracker;
-    const { term, primary } = topology;
+    snapshots.releaseIfUnused();
+    const { primary } = context.topologyTracker.topology;
+    const server = primary.kind === 'open' ? primary.server : this.findServerForNewWork(plan.request);
+    state.transaction?.recordRouteToPrimary(reason);
+    return this.#admit(plan, server, last) ?? this.#checkOutAndSend(plan, reason, server, last);
+  }
+
+  /**
+   * Returns null if the request may go to the primary now. Otherwise the request waits or fails. `server` is null if
+   * no primary takes new work, and `last` is the latest request in flight.
+   */
+  #admit(plan: RequestPlan, server: RoutableServer | null, last: InFlightRequest | undefined): DispatchResult | null {
+    const { request, description } = plan;
+    const { context, state } = this.#components;
     const { transaction } = state;
-    const server = primary.kind === 'open' ? primary.server : this.findServerForNewWork(request);
-    transaction?.recordRouteToPrimary(reason);
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
@@ -115,9 +126,20 @@ export class PrimaryDispatcher {
     if (description.signalsBackend && last !== undefined) return 'blocked';
     const mayVacuum = server !== null && request.statements[0]?.kind === 'utility';
     const feedback = mayVacuum ? this.feedback.beforeRequest(request) : null;
-    if (feedback !== null)
-      return feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
-    if (transaction !== null) this.#components.earlyBegin.beforePrimary(request);
+    return feedback === null || feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
+  }
+
+  #checkOutAndSend(
+    plan: RequestPlan,
+    reason: RouteReason,
+    server: RoutableServer | null,
+    last: InFlightRequest | undefined,
+  ): DispatchResult {
+    const { request } = plan;
+    const { context, state, backends, responder, earlyBegin } = this.#components;
+    const { topology } = context.topologyTracker;
+    const { term, primary } = topology;
+    if (state.transaction !== null) earlyBegin.beforePrimary(request);
     let connection = backends.primary;
     if (connection === null && last === undefined && server !== null)
       connection = backends.tryAcquire(server, 'primary', term, this.#checkout.getCriteria(plan, 'primary'));
@@ -132,7 +154,7 @@ export class PrimaryDispatcher {
           ? this.#postponeOrRefusePin(request, connection, connection.pool.hasUnsettledPins)
           : 'blocked';
       if (!hasOpenTransaction) {
-        const kind = this.#getKind(request);
+        const kind = this.#getKind(request, plan.description);
         this.#lastTransaction = kind && { kind, startedAtMs: performance.now() };
         if (this.#lastTransaction !== null && primary.kind === 'draining')
           context.primaryDrain.onBegin(this.#lastTransaction);
@@ -201,7 +223,7 @@ export class PrimaryDispatcher {
         ? this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, state.transaction))
         : this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     }
-    const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(request, connection);
+    const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(plan, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
     if (plan.description.signalsBackend && request.progress.signalHandler === null)
       return this.#waiter.blockOn(this.#prepareSignal(request, connection));
@@ -217,8 +239,8 @@ export class PrimaryDispatcher {
    * outcome would be unknown. To reduce that risk, this checks that the connection did not die while it was in the
    * pool. Returns null if no check is needed.
    */
-  #checkLiveness(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const isNeeded = !this.#components.state.hasBackendTransaction && mayCommitWithUnknownXid(request);
+  #checkLiveness({ request, description }: RequestPlan, connection: BackendConnection): Promise<void> | null {
+    const isNeeded = !this.#components.state.hasBackendTransaction && mayCommitWithUnknownXid(request, description);
     return isNeeded ? connection.checkLiveness() : null;
   }
 
@@ -246,6 +268,6 @@ export class PrimaryDispatcher {
 const createsPin = (effect: SessionEffect): boolean =>
   effect.kind === 'temporary-object' ? !effect.isDroppedOnCommit : pinsSessionToBackend(effect);
 
-const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
-  describeRequest(request).mayCommitInternally ||
+const mayCommitWithUnknownXid = (request: ClientRequest, description: RequestDescription): boolean =>
+  description.mayCommitInternally ||
   (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));

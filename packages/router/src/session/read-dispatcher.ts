@@ -6,6 +6,7 @@ import {
   type ConsistencyLevel,
   describeRouteReason,
   getStandbyClusterSource,
+  type ReadWait,
   type RoutableServer,
   type RouteDecision,
   type RouteReason,
@@ -27,7 +28,6 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
@@ -95,18 +95,14 @@ export class ReadDispatcher {
   dispatch(plan: RequestPlan, requestedLevel: ConsistencyLevel): DispatchResult {
     const { request, lane } = plan;
     const { context, state, backends, inFlight, snapshots } = this.#components;
-    const { freshness } = context;
-    const { routerSettings, consistencyState, settings } = state;
     const last = inFlight.last;
-    const { recheck } = backends.user.identity;
+    const { recheck, user } = backends.user.identity;
     if (recheck && requestedLevel.kind === 'strong') return this.#waiter.blockOnCancellable(request, recheck());
 
     // A read that has waited is dispatched again, and must keep its turn on a replica.
     const isFirstDispatch = last === undefined && request.progress.readWait === null;
-    const mayMove = isFirstDispatch && request.statements.length === 1 && routerSettings.route === 'auto';
-    const costReason = mayMove
-      ? context.readCosts.takePrimaryTurn(request.texts[0]!, backends.user.identity.user)
-      : null;
+    const mayMove = isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto';
+    const costReason = mayMove ? context.readCosts.takePrimaryTurn(request.texts[0]!, user) : null;
     if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
       return this.#primary.dispatch(plan, costReason);
@@ -123,31 +119,61 @@ export class ReadDispatcher {
     // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
     // snapshot for later reads.
     const isPing = state.status === 'I' && last === undefined && plan.description.onlySelectsLiterals;
-    const wait = request.progress.beginRead(request.bytes, freshness, isPing && !snapshots.isHolding);
-    const { barrier } = wait;
-    const { speculation } = this.#sender;
-    if (last !== undefined) {
-      const canPipeline =
-        last.connection.role === 'replica' &&
-        last.connection.appliedSettings.equals(settings.current) &&
-        (speculation.pendingRead === null
-          ? freshness.canPipelineOn(last.connection.member, level, barrier, consistencyState)
-          : speculation.covers(request, level));
-      if (canPipeline) return this.#sender.send(plan, last.connection, FRESH_REPLICA, speculation.pendingRead);
-      const isBarrierPending =
-        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(barrier);
-      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(barrier)) : 'blocked';
-    }
+    const wait = request.progress.beginRead(request.bytes, context.freshness, isPing && !snapshots.isHolding);
 
+    if (last !== undefined) return this.#pipeline(plan, level, wait, last.connection);
     if (plan.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
-    const { replica } = backends;
-    if (replica !== null) {
-      const isFresh = freshness.canPipelineOn(replica.member, level, barrier, consistencyState);
-      const speculativeRead = isFresh ? null : speculation.planOn(replica, request, level);
-      if (isFresh || speculativeRead !== null)
-        return this.#sendOnReplicaConnection(plan, replica, FRESH_REPLICA, speculativeRead);
-      backends.release(replica);
-    }
+    return (
+      (backends.replica && this.#sendOnHeldConnection(plan, level, wait, backends.replica)) ??
+      this.#chooseServerAndSend(plan, level, wait) ??
+      this.dispatch({ ...plan, lane: null, mayShare: false }, requestedLevel)
+    );
+  }
+
+  /** Sends the read behind the requests in flight if their server is fresh enough. Otherwise the read waits. */
+  #pipeline(
+    plan: RequestPlan,
+    level: ConsistencyLevel,
+    { barrier }: ReadWait,
+    connection: BackendConnection,
+  ): DispatchResult {
+    if (connection.role !== 'replica') return 'blocked';
+    const {
+      context: { freshness },
+      state,
+    } = this.#components;
+    const { speculation } = this.#sender;
+    const canPipeline =
+      connection.appliedSettings.equals(state.settings.current) &&
+      (speculation.pendingRead === null
+        ? freshness.canPipelineOn(connection.member, level, barrier, state.consistencyState)
+        : speculation.covers(plan.request, level));
+    if (canPipeline) return this.#sender.send(plan, connection, FRESH_REPLICA, speculation.pendingRead);
+    const isBarrierPending = level.kind === 'strong' && freshness.isBarrierPending(barrier);
+    return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(barrier)) : 'blocked';
+  }
+
+  /** Returns null, and releases the connection, if its replica is unlikely to be fresh enough. */
+  #sendOnHeldConnection(
+    plan: RequestPlan,
+    level: ConsistencyLevel,
+    { barrier }: ReadWait,
+    replica: BackendConnection,
+  ): DispatchResult | null {
+    const { context, state, backends } = this.#components;
+    const isFresh = context.freshness.canPipelineOn(replica.member, level, barrier, state.consistencyState);
+    const speculativeRead = isFresh ? null : this.#sender.speculation.planOn(replica, plan.request, level);
+    if (isFresh || speculativeRead !== null)
+      return this.#sendOnReplicaConnection(plan, replica, FRESH_REPLICA, speculativeRead);
+    backends.release(replica);
+    return null;
+  }
+
+  /** Returns null if the read was planned for a lane, and none of the chosen replica can take it. */
+  #chooseServerAndSend(plan: RequestPlan, level: ConsistencyLevel, wait: ReadWait): DispatchResult | null {
+    const { request, lane } = plan;
+    const { context, state, backends, snapshots } = this.#components;
+    const { freshness } = context;
     const { lastMove, preferredReplicaId } = request.progress;
     const batchReplicaId =
       preferredReplicaId ??
@@ -157,7 +183,7 @@ export class ReadDispatcher {
     const isLong = lane === null && snapshots.isLong(request);
     const routeQuery = {
       nowMs,
-      preference: routerSettings.route,
+      preference: state.routerSettings.route,
       level,
       waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
@@ -166,16 +192,16 @@ export class ReadDispatcher {
       isExport: isLong && snapshots.isExport(request),
       avoidedReplicaId: lastMove?.member ?? null,
     };
-    const speculativeRead = speculation.plan(request, routeQuery);
+    const speculativeRead = this.#sender.speculation.plan(request, routeQuery);
     if (speculativeRead !== null) {
       const { server } = speculativeRead.replica;
       const result = this.#sendToReplica(plan, server, FRESH_REPLICA, speculativeRead);
       // The read takes longer than the probe, so it is written first.
       context.speculativeReads.requestProbe(speculativeRead);
-      return result ?? this.dispatch({ ...plan, lane: null, mayShare: false }, requestedLevel);
+      return result;
     }
 
-    const decision = freshness.routeRead(routeQuery, barrier, consistencyState);
+    const decision = freshness.routeRead(routeQuery, wait.barrier, state.consistencyState);
     const reason = routeReason(decision.reason);
     switch (decision.kind) {
       case 'primary': {
@@ -190,10 +216,7 @@ export class ReadDispatcher {
         );
       }
       case 'replica':
-        return (
-          this.#sendToReplica(plan, decision.replica.server, reason, null) ??
-          this.dispatch({ ...plan, lane: null, mayShare: false }, requestedLevel)
-        );
+        return this.#sendToReplica(plan, decision.replica.server, reason, null);
       case 'wait-probe':
       case 'wait-replay':
         this.#keptPlan = lane !== null && backends.primary === null ? plan : null;
@@ -227,7 +250,7 @@ export class ReadDispatcher {
     const { request } = plan;
     const { context, state, responder } = this.#components;
     const mayUsePrimary =
-      reason === 'primary-draining' || state.isTransactionWritable || describeRequest(request).setupServer !== null;
+      reason === 'primary-draining' || state.isTransactionWritable || plan.description.setupServer !== null;
     const { topology } = context.topologyTracker;
     // A read that is held anyway may still find a replica afterwards.
     const hasPrimary =
