@@ -1,7 +1,7 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
 // sockets.
 
-import { Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { atEndOfTurn } from './end-of-turn.ts';
 
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
@@ -32,11 +32,9 @@ export class WriteBuffer {
     this.#isScheduled = false;
     if (!this.isHeld) this.flush();
   };
-  readonly #isKernelSocket: boolean;
 
   constructor(socket: Socket) {
     this.#socket = socket;
-    this.#isKernelSocket = socket instanceof Socket;
   }
 
   /** True while the socket's buffer is full. The socket emits `drain` when that ends. */
@@ -66,7 +64,7 @@ export class WriteBuffer {
    */
   flushSoon(): boolean {
     if (this.isHeld) return true;
-    if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !this.#isKernelSocket) return this.flush();
+    if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES) return this.flush();
     if (this.#count === 0 || this.#isScheduled) return true;
     this.#isScheduled = true;
     atEndOfTurn(this.#flushLater);

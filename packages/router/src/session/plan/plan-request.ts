@@ -25,7 +25,6 @@ import {
 /** The facts about the pipeline, the login and the cluster on which a plan depends. */
 export interface PlanContext extends RouteContext, TransportContext {
   readonly session: CheckoutSession;
-  /** The size of the largest request that may be run again. */
 }
 
 /**
