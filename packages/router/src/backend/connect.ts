@@ -57,7 +57,7 @@ async function logInOnce(options: BackendConnectOptions, usesTls: boolean): Prom
         input = Buffer.concat([input, chunk]);
         continue;
       }
-      const step = login.handleMessage(input[0]!, input.subarray(0, size));
+      const step = login.handleMessage(input.readUInt8(0), input.subarray(0, size));
       input = input.subarray(size);
       if (step.kind === 'send') socket.write(step.bytes);
       if (step.kind !== 'ready') continue;

@@ -694,7 +694,7 @@ class Connection implements FrameHandler {
     else if (audience !== 'rewriter') this.#onInternalResponse(head!, type, chunk, start, end);
     else {
       const frame = head!.rewrite!(chunk.subarray(start, end));
-      if (frame !== null) this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
+      if (frame !== null) this.#owner.onResponse(this, frame.readUInt8(0), frame, 0, frame.length);
     }
     if (pending.isHeadSynthetic) this.#completeSyntheticParse();
   }
@@ -767,7 +767,7 @@ class Connection implements FrameHandler {
         head.onRefused(readErrorFields(chunk, start, end));
       else if (head.translateError && this.closeReason.fatalError === null)
         for (const frame of head.translateError(chunk.subarray(start, end)))
-          this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
+          this.#owner.onResponse(this, frame.readUInt8(0), frame, 0, frame.length);
       else this.#owner.onResponse(this, type, chunk, start, end);
     } else head.onMessage?.(type, chunk, start, end);
   }

@@ -61,7 +61,11 @@ export function queryInBackground(connection: BackendConnection, sql: string): P
 /** Returns a function that encodes each of a few fixed SQL texts only once. */
 function encodeOnce(encode: (sql: string) => Buffer): (sql: string) => Buffer {
   const encoded = new Map<string, Buffer>();
-  return sql => encoded.get(sql) ?? encoded.set(sql, encode(sql)).get(sql)!;
+  return sql => {
+    let messages = encoded.get(sql);
+    if (messages === undefined) encoded.set(sql, (messages = encode(sql)));
+    return messages;
+  };
 }
 
 const encodeFixedQuery = encodeOnce(frontend.encodeQuery);

@@ -38,7 +38,7 @@ export class SessionSpeculation {
     if (!this.#canDiscard(request)) return null;
     const { context, state } = this.#components;
     let usualMs = 0;
-    for (let i = 0; i < request.texts.length; i++) usualMs += request.texts[i]!.runStats.meanDurationMs;
+    for (const { runStats } of request.texts) usualMs += runStats.meanDurationMs;
     const read = context.speculativeReads.plan(
       options,
       request.progress.readWait!,

@@ -32,7 +32,9 @@ const resultsByTag = new Map<string, EncodedStatementResult>();
 export const commandTagResult = (tag: string): LocalStatementResult => ({ columns: [], rows: [], tag });
 
 export function encodeCommandTag(tag: string): EncodedStatementResult {
-  return resultsByTag.get(tag) ?? resultsByTag.set(tag, encodeResult(commandTagResult(tag))).get(tag)!;
+  let result = resultsByTag.get(tag);
+  if (result === undefined) resultsByTag.set(tag, (result = encodeResult(commandTagResult(tag))));
+  return result;
 }
 
 /** Writes PostgreSQL's response to the request, without the ReadyForQuery. `results` has one for each execution. */

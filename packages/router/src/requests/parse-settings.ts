@@ -67,7 +67,10 @@ const USE_QUERY = new InternalStatement(
 );
 
 /** Returns the parameter of the queries in this file, in ASCII. NULL stands for a setting's default. */
-function encodeParameter({ conversion, classification }: ClientPreparedStatement): string {
+function encodeParameter(
+  { classification }: ClientPreparedStatement,
+  { settings, lastUse }: ConstantConversion,
+): string {
   const toJson = (names: readonly string[], { values }: SettingValueMap): string =>
     names.map(name => `"${name}":${JSON.stringify(values.get(name) ?? null)}`).join();
   const { referencedNames, namesOfWrites } = classification.parsed;
@@ -75,7 +78,7 @@ function encodeParameter({ conversion, classification }: ClientPreparedStatement
     [referencedNames, namesOfWrites].flatMap(each => [...each.relations, ...each.writtenRelations]),
   );
   // DateStyle starts from its default, because a value may name only one of its two parts.
-  const json = `{"settings":{"datestyle":null,${toJson(NAMES, conversion!.settings)}},"lastUse":{${toJson(PATH_NAMES, conversion!.lastUse)}},"relations":${relations}}`;
+  const json = `{"settings":{"datestyle":null,${toJson(NAMES, settings)}},"lastUse":{${toJson(PATH_NAMES, lastUse)}},"relations":${relations}}`;
   return json.replace(/[^ -~]/g, char => `\\u${char.charCodeAt(0).toString(16).padStart(4, '0')}`);
 }
 
@@ -96,7 +99,12 @@ export const needsKnownSettings = (request: ClientRequest, connection: BackendCo
   request.messages.some(({ statement }) => statement !== null && hasConvertedConstants(statement));
 
 /** Has the backend report the settings of a Parse or a use, and records the statement's state after it. */
-function observe(statement: ClientPreparedStatement, connection: BackendConnection, event: 'parse' | 'use'): void {
+function observe(
+  statement: ClientPreparedStatement,
+  conversion: ConstantConversion,
+  connection: BackendConnection,
+  event: 'parse' | 'use',
+): void {
   const known = getKnownSettings(connection);
   const parserSettings = connection.hasUnknownParserSettings ? null : connection.appliedSettings;
   const isAsNew = event === 'parse' || !mayParseDifferently(statement, connection);
@@ -118,9 +126,9 @@ function observe(statement: ClientPreparedStatement, connection: BackendConnecti
     recordConversion(statement, { settings, lastUse: now, resolved: { schemas, role }, hasRowSecurity }, connection);
   };
   const handler: ResponseHandler = { isInternal: true, onMessage };
-  if (isAsNew || statement.conversion!.hasRowSecurity !== undefined)
+  if (isAsNew || conversion.hasRowSecurity !== undefined)
     (parserSettings ? PATH_QUERY : SETTINGS_QUERY).send(connection, handler);
-  else USE_QUERY.send(connection, handler, encodeParameter(statement));
+  else USE_QUERY.send(connection, handler, encodeParameter(statement, conversion));
 }
 
 /**
@@ -130,13 +138,17 @@ function observe(statement: ClientPreparedStatement, connection: BackendConnecti
 export function rememberParseSettings(statement: ClientPreparedStatement, connection: BackendConnection): void {
   if (!hasConvertedConstants(statement)) return;
   const settings = connection.appliedSettings;
-  recordConversion(statement, { settings, lastUse: settings }, connection);
-  if (getKnownSettings(connection) === null) observe(statement, connection, 'parse');
+  const conversion = { settings, lastUse: settings };
+  recordConversion(statement, conversion, connection);
+  if (getKnownSettings(connection) === null) observe(statement, conversion, connection, 'parse');
 }
 
 /** Records a Bind or Describe of a statement with a `conversion`. Call this when the backend has the statement. */
-export function recordUse(statement: ClientPreparedStatement, connection: BackendConnection): void {
-  const conversion = statement.conversion!;
+export function recordUse(
+  statement: ClientPreparedStatement,
+  conversion: ConstantConversion,
+  connection: BackendConnection,
+): void {
   const known = getKnownSettings(connection);
   if (known?.searchPathKey === conversion.lastUse.searchPathKey) return;
   // After a query of the router's, CALL could not commit. Such a statement goes by the text of the path.
@@ -144,7 +156,7 @@ export function recordUse(statement: ClientPreparedStatement, connection: Backen
     known === null ||
     (mayParseDifferently(statement, connection) && statement.classification.parsed.statements.every(isQueryOrDml))
   )
-    observe(statement, connection, 'use');
+    observe(statement, conversion, connection, 'use');
   else recordConversion(statement, { settings: known, lastUse: known }, connection);
 }
 
@@ -186,10 +198,11 @@ export function withParseSettings(
   handler: ResponseHandler,
   queueParse: () => void,
 ): void {
-  recordConversion(statement, statement.conversion, connection);
-  if (!mayParseDifferently(statement, connection)) return queueParse();
-  const hasSamePath = getKnownSettings(connection)?.searchPathKey === statement.conversion!.lastUse.searchPathKey;
-  const bind = frontend.encodeBind(NAME, NAME, [encodeParameter(statement)]);
+  const { conversion } = statement;
+  recordConversion(statement, conversion, connection);
+  if (conversion === undefined || !mayParseDifferently(statement, connection)) return queueParse();
+  const hasSamePath = getKnownSettings(connection)?.searchPathKey === conversion.lastUse.searchPathKey;
+  const bind = frontend.encodeBind(NAME, NAME, [encodeParameter(statement, conversion)]);
   connection.exchange(Buffer.concat([hasSamePath ? SWITCH : SWITCH_UNLESS_CONVERTED, bind, FETCH_ROW]), handler);
   queueParse();
   connection.exchange(Buffer.concat([FETCH_ROW, CLOSE_SWITCH]), handler);

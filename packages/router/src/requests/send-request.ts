@@ -325,7 +325,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const refusal = findRefusal(message, statement, target, isOnBackend);
   if (refusal !== null) return sendFailingParse(refusal, target);
   const name = ensurePrepared(message, statement, target);
-  if (statement.conversion !== undefined) recordUse(statement, connection);
+  if (statement.conversion !== undefined) recordUse(statement, statement.conversion, connection);
   connection.statementCache.recordRun(statement, name);
   if (name === statement.clientName) connection.forward(message);
   else connection.forwardBind(message, name);
@@ -352,7 +352,7 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
     return sendRecordedDescription(description, connection);
   const name = ensurePrepared(message, statement, target);
   if (statement.conversion !== undefined && statement.state === 'accepted' && !avoidsParse)
-    recordUse(statement, connection);
+    recordUse(statement, statement.conversion, connection);
   connection.exchange(frontend.encodeDescribe({ kind: 'statement', name }));
 }
 

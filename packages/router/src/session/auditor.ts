@@ -248,7 +248,7 @@ export class SessionAuditor {
     try {
       await this.#runAudit(primary, async () => {
         if (this.schemaChanges.unconfirmed !== null) {
-          await this.schemaChanges.confirm(primary);
+          await this.schemaChanges.confirm(primary, this.schemaChanges.unconfirmed);
           this.#loop.flushClient();
         }
         this.#analyzeWithCatalog(primary);

@@ -68,7 +68,8 @@ export async function explainRoute(
   if (scope === 'transaction') state.applyDeferredControl(await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
   reclassifyRequest(request, caches.classifier, state.settings.searchPath);
-  const { parsed } = request.texts[0]!;
+  const text = request.texts[0]!;
+  const { parsed } = text;
   const { topology } = context.topologyTracker;
   const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;
   const isStandby = getStandbyClusterSource(topology) !== null;
@@ -85,7 +86,7 @@ export async function explainRoute(
   });
   switch (route.kind) {
     case 'read':
-      if (routerSettings.route === 'auto' && context.readCosts.isCheaperOnPrimary(request.texts[0]!, user))
+      if (routerSettings.route === 'auto' && context.readCosts.isCheaperOnPrimary(text, user))
         return { destination: 'primary', servers: [primary!], reason: CHEAPER_ON_PRIMARY, parsed };
       return { ...(await explainRead(context, user, routerSettings, route.level)), parsed };
     case 'primary':

@@ -87,15 +87,15 @@ export class SchemaChangeTracker {
     const causesPoll = this.unconfirmed === 'any' || !catalog.hasPostponedPoll;
     if (causesPoll && status === 'I' && inFlight.size === 0 && entry.connection.role === 'primary')
       client.setHeld(true);
-    else this.#announce();
+    else this.#announce(this.unconfirmed);
   }
 
   /** Asks the idle backend whether it has changed the catalog, and reports the change unless the answer is no. */
-  async confirm(connection: BackendConnection): Promise<void> {
+  async confirm(connection: BackendConnection, change: SchemaChange): Promise<void> {
     const { client, catalog } = this.#components;
     const rows = await connection.query(CATALOG_CHANGE_COUNT_QUERY).catch(() => null);
     const count = rows?.[0]?.[0] ?? null;
-    if (catalog.recordChangeCount(count && `${connection.member} ${count}`, this.unconfirmed!)) this.#announce();
+    if (catalog.recordChangeCount(count && `${connection.member} ${count}`, change)) this.#announce(change);
     this.unconfirmed = null;
     client.setHeld(false);
   }
@@ -135,9 +135,9 @@ export class SchemaChangeTracker {
     if (status === 'I') this.#pending.endTransaction(false);
   }
 
-  #announce(): void {
+  #announce(committed: SchemaChange): void {
     const { context, database, catalog } = this.#components;
-    const change = catalog.lookup.hasEventTriggers ? 'any' : this.unconfirmed!;
+    const change = catalog.lookup.hasEventTriggers ? 'any' : committed;
     this.unconfirmed = null;
     this.#announcedAtMs = performance.now();
     context.positions.recordSchemaChange();

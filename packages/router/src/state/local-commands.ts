@@ -5,7 +5,7 @@
 // A request that would fail goes to a server, which reports PostgreSQL's own error. The exception is a simple Query in
 // a failed transaction.
 
-import type { Statement } from '@understudy/core/sql';
+import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import { type ClientMessage, type ClientRequest, listMessageTypes } from '../requests/client-request.ts';
 import type { SessionState } from './session-state.ts';
@@ -33,9 +33,10 @@ export function findLocalCommands(
   state: SessionState,
   hasDedicatedBackend: boolean,
 ): readonly LocalCommand[] | null {
-  const statements = request.texts[0]?.parsed.statements ?? [];
-  const commands =
-    statements.length === 0 ? ['' as const] : statements.map((each, i) => toLocalCommand(request, each, i));
+  const text = request.texts[0];
+  const commands = text?.parsed.statements.length
+    ? text.parsed.statements.map((each, i) => toLocalCommand(request, text, each, i))
+    : ['' as const];
   if (!commands.every(command => command !== null) || state.settings.receivesLogMessages || !isSingleExecution(request))
     return null;
   if (state.status === 'E') return request.kind === 'query' ? commands : null;
@@ -59,14 +60,15 @@ export function findLocalCommands(
 }
 
 function toLocalCommand(
-  { kind, texts: [text] }: ClientRequest,
+  { kind }: ClientRequest,
+  text: StatementCacheEntry,
   statement: Statement,
   index: number,
 ): LocalCommand | null {
-  const effect = text!.parsed.effectsByStatement[index]?.[0];
+  const effect = text.parsed.effectsByStatement[index]?.[0];
   if (effect?.kind === 'advisory-unlock' && kind === 'query') {
     // An alias or a clause would change the result.
-    const sql = Buffer.from(text!.fingerprint).toString().split(';').filter(Boolean)[index];
+    const sql = Buffer.from(text.fingerprint).toString().split(';').filter(Boolean)[index];
     return sql?.trim().toLowerCase() === 'select pg_advisory_unlock_all()' ? 'SELECT 1' : null;
   }
   if (effect === undefined || statement.kind !== 'session') return null;

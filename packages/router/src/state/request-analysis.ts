@@ -121,7 +121,7 @@ function findCodeEffects(
   for (const { sideEffects, helperCalls } of queries) {
     const named = helperCalls?.names.map(helper => getNames().get(helper));
     const isNamed = named?.every(names => names !== null);
-    worst = maxSideEffectLevel(worst, isNamed ? helperCalls!.sideEffects : sideEffects);
+    worst = maxSideEffectLevel(worst, helperCalls && isNamed ? helperCalls.sideEffects : sideEffects);
     for (const name of named?.flatMap(names => [...(names ?? [])]) ?? []) {
       settingNames.add(name);
       // Only a full audit finds a built-in setting.

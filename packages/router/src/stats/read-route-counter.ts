@@ -25,6 +25,13 @@ export interface ExampleCandidate extends Omit<ReadExample, 'statement'> {
 
 type Statements = Record<'primary' | 'replica', number>;
 
+interface Totals {
+  readonly atMs: number;
+  readonly total: ReadCountsByReason;
+  readonly byMember: Map<string, number>;
+  readonly statements: Statements;
+}
+
 export class ReadRouteCounter {
   readonly #total = new Map<RouteReasonCode, number>();
   readonly #byMember = new Map<string, number>();
@@ -33,12 +40,9 @@ export class ReadRouteCounter {
     { readonly read: ExampleCandidate; votes: number; formatted?: ReadExample }
   >();
   /** Earlier totals, oldest first. The first one is the start of the recent period. */
-  readonly #snapshots: {
-    readonly atMs: number;
-    readonly total: ReadCountsByReason;
-    readonly byMember: Map<string, number>;
-    readonly statements: Statements;
-  }[] = [{ atMs: Number.NEGATIVE_INFINITY, total: {}, byMember: new Map(), statements: { primary: 0, replica: 0 } }];
+  readonly #snapshots: [Totals, ...Totals[]] = [
+    { atMs: Number.NEGATIVE_INFINITY, total: {}, byMember: new Map(), statements: { primary: 0, replica: 0 } },
+  ];
   /** The statements of all kinds that servers have run for clients. */
   readonly statements: Statements = { primary: 0, replica: 0 };
 
@@ -64,22 +68,22 @@ export class ReadRouteCounter {
   report(nowMs: number): ReadRouteStats {
     const total: ReadCountsByReason = Object.fromEntries(this.#total);
     const snapshots = this.#snapshots;
-    if (nowMs - snapshots.at(-1)!.atMs >= SNAPSHOT_INTERVAL_MS)
+    if (snapshots.every(({ atMs }) => nowMs - atMs >= SNAPSHOT_INTERVAL_MS))
       snapshots.push({ atMs: nowMs, total, byMember: new Map(this.#byMember), statements: { ...this.statements } });
-    while (snapshots.length > 1 && nowMs - snapshots[1]!.atMs >= RECENT_READS_MS) snapshots.shift();
+    while (snapshots[1] && nowMs - snapshots[1].atMs >= RECENT_READS_MS) snapshots.shift();
     const recent: Partial<Record<RouteReasonCode, number>> = {};
     const examples: Partial<Record<RouteReasonCode, ReadExample>> = {};
     for (const [code, count] of sortReadCounts(total)) {
-      const reads = count - (snapshots[0]!.total[code] ?? 0);
+      const reads = count - (snapshots[0].total[code] ?? 0);
       if (reads === 0) this.#examples.delete(code);
       else recent[code] = reads;
       const example = this.#examples.get(code);
       if (example !== undefined) examples[code] = example.formatted ??= formatExample(example.read);
     }
-    const { primary, replica } = snapshots[0]!.statements;
+    const { primary, replica } = snapshots[0].statements;
     const recentStatements = { primary: this.statements.primary - primary, replica: this.statements.replica - replica };
     const recentByMember = Object.fromEntries(
-      [...this.#byMember].map(([member, count]) => [member, count - (snapshots[0]!.byMember.get(member) ?? 0)]),
+      [...this.#byMember].map(([member, count]) => [member, count - (snapshots[0].byMember.get(member) ?? 0)]),
     );
     return { total, recent, recentByMember, recentStatements, examples };
   }

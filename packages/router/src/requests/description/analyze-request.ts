@@ -267,7 +267,7 @@ const areStateless = (messages: readonly ClientMessage[]): boolean =>
 
 /** Returns true if all messages but the last concern one statement, and bind it once, to the unnamed portal. */
 function bindsOnce(messages: readonly ClientMessage[]): boolean {
-  const binds = messages.filter(({ type }) => type === bind);
-  if (binds.length !== 1 || !bindsUnnamedPortal(binds[0]!)) return false;
-  return messages.slice(0, -1).every(({ statement }) => statement === binds[0]!.statement);
+  const [first, second] = messages.filter(({ type }) => type === bind);
+  if (first === undefined || second !== undefined || !bindsUnnamedPortal(first)) return false;
+  return messages.slice(0, -1).every(({ statement }) => statement === first.statement);
 }

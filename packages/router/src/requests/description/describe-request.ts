@@ -31,10 +31,11 @@ export function describeRequest(request: ClientRequest): RequestDescription {
 }
 
 function findOrAnalyze(request: ClientRequest): RequestDescription {
-  const form = getForm(request);
-  if (form === null || ++request.texts[0]!.runStats.describedCount <= UNKEPT_DESCRIPTIONS)
-    return analyzeRequest(request);
-  const parsed = request.texts[0]!.parsed.template ?? request.texts[0]!.parsed;
+  const text = request.texts[0];
+  if (text === undefined || request.texts.length > 1) return analyzeRequest(request);
+  const form = getForm(request, text.parsed);
+  if (form === null || ++text.runStats.describedCount <= UNKEPT_DESCRIPTIONS) return analyzeRequest(request);
+  const parsed = text.parsed.template ?? text.parsed;
   let forms = descriptionsByForm.get(parsed);
   let description = forms?.get(form);
   if (description !== undefined) return description;
@@ -52,10 +53,9 @@ const FORM_INDEX_BY_TYPE = Int8Array.from({ length: 256 }, (_, type) => FORM_TYP
  * Encodes all that `analyzeRequest` reads besides the classification. Returns null unless the request is complete, and
  * concerns one statement and the unnamed portal.
  */
-function getForm(request: ClientRequest): number | string | null {
-  const { texts, messages, statements } = request;
-  if (!request.complete || request.isTruncated || request.runsUnknownSql || texts.length !== 1) return null;
-  const { parsed } = texts[0]!;
+function getForm(request: ClientRequest, parsed: ParsedQuery): number | string | null {
+  const { messages, statements } = request;
+  if (!request.complete || request.isTruncated || request.runsUnknownSql) return null;
   const hasLatestClassification =
     request.destination === parsed.destination &&
     (request.executedTexts.length === 0 || statements === parsed.statements);

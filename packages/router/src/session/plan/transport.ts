@@ -97,14 +97,19 @@ function canRunWithLocalSettings(
   state: SessionState,
 ): boolean {
   const { transaction } = state;
-  if (state.status !== 'T' || !state.canRepeatSetupUnseen || state.isolation !== state.settings.defaultIsolation)
+  if (
+    transaction === null ||
+    state.status !== 'T' ||
+    !state.canRepeatSetupUnseen ||
+    state.isolation !== state.settings.defaultIsolation
+  )
     return false;
-  const { recordedRequests } = transaction!;
+  const { recordedRequests } = transaction;
   // PostgreSQL 18 does not commit after an Execute and a Query (findings/query-after-execute-does-not-commit.sh).
   if (recordedRequests.length > (request.kind === 'query' ? 0 : MAX_LOCAL_SETTING_REQUESTS)) return false;
   if (!recordedRequests.every(each => describeRequest(each.request).setsLocalCustomSettings)) return false;
   return description.setsLocalCustomSettings
-    ? description.isSetup && transaction!.hasRoomForSetup(request.bytes)
+    ? description.isSetup && transaction.hasRoomForSetup(request.bytes)
     : description.isMultiplexable && description.isPlainRead;
 }
 
