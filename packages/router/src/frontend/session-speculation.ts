@@ -8,7 +8,7 @@ import type { ConsistencyLevel, ReadRoutingOptions } from '@understudy/core/rout
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
+import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -79,7 +79,7 @@ export class SessionSpeculation {
   /** Returns true if the request can run again, and a run on a stale replica leaves nothing that a rollback keeps. */
   #canDiscard(request: ClientRequest): boolean {
     const { context, state } = this.#components;
-    const { sideEffects, onlyReads, isSetup } = request.description ?? describeRequest(request);
+    const { sideEffects, onlyReads, isSetup } = getLastDescription(request);
     if (!request.complete || request.bytes > context.options.maxBatchBytes || sideEffects !== 'nothing') return false;
     if (state.status !== 'T') return onlyReads && state.status === 'I';
     if (state.isTransactionMovable) return onlyReads || isSetup;

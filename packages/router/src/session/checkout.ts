@@ -19,7 +19,7 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
+import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import {
   hasSharedStartupSetting,
@@ -215,7 +215,7 @@ export class SessionCheckout {
     const { context, catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     const isSessionMode = context.options.poolMode === 'session';
-    const { onlyReads, callsStatefulCode } = request.description ?? describeRequest(request);
+    const { onlyReads, callsStatefulCode } = getLastDescription(request);
     if (!isSessionMode && state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
     if (
       backends.usesLoginSettings(startupSettings) ||

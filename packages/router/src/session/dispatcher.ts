@@ -15,7 +15,7 @@ import { type AllComponents } from '../frontend/session-components.ts';
 import { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionRecovery } from '../recovery/session-recovery.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
+import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
 import { encodeResult } from '../requests/local-response.ts';
 import { describeSessionForCheckout } from '../state/checkout-facts.ts';
@@ -251,7 +251,7 @@ export class RequestDispatcher {
 
   #getPlanContext(request: ClientRequest): PlanContext {
     const { context, catalog, state, inFlight, backends } = this.#components;
-    const { unresolvedNames: names, dependsOnTime } = request.description ?? describeRequest(request);
+    const { unresolvedNames: names, dependsOnTime } = getLastDescription(request);
     const { options, positions, topologyTracker } = context;
     const { topology } = topologyTracker;
     const facts = this.#planContext;

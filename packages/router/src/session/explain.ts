@@ -73,7 +73,7 @@ export async function explainRoute(
   const { topology } = context.topologyTracker;
   const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;
   const isStandby = getStandbyClusterSource(topology) !== null;
-  const route = decideRoute(request, state, {
+  const route = decideRoute(request, describeRequest(request), state, {
     ...IDLE_ROUTE_CONTEXT,
     status: state.status,
     hasDedicatedBackend: context.options.poolMode === 'session',

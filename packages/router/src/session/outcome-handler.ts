@@ -120,7 +120,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     this.#mayHaveChangedCommitLevel &&= state.status !== 'I' || state.mayHaveUnauditedState;
     if (description.callsStatefulCode || description.mayChangeCommitLevel) this.#trackSettingNames(entry, description);
-    const sideEffects = this.#analyze(entry);
+    const sideEffects = this.#analyze(entry, description);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
     else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, description, status, sideEffects);
@@ -129,7 +129,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   /** Acts on the request's `RequestAnalysis`, and returns the side effects that are known so far. */
-  #analyze(entry: InFlightRequest): SideEffectLevel {
+  #analyze(entry: InFlightRequest, description: RequestDescription): SideEffectLevel {
     const { classifier, catalog, state, backends } = this.#components;
     const { request, connection } = entry;
     const isPrimary = connection.role === 'primary';
@@ -141,7 +141,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const analysis =
       isPrimary && this.#schemaChanges.hasRemovedCodeThatRan(entry)
         ? UNKNOWN_TEXT
-        : analyzeCompletion(entry, catalog.lookup.snapshot, mayUseOtherCode);
+        : analyzeCompletion(entry, description, catalog.lookup.snapshot, mayUseOtherCode);
     if (analysis.sideEffects === 'state' && isPrimary && !mayUseOtherCode && hasNoKnownSideEffects(request))
       if (lacksOnlyTables(request, this.#statelessTables) || this.auditor.deferAudit(request, connection))
         return 'nothing';

@@ -8,7 +8,7 @@ import { type MessageRange } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { RouterFailure } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
+import { getLastDescription } from '../requests/description/describe-request.ts';
 import { type OpenPortals } from '../requests/description/request-description.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { ResponseDigest } from './response-digest.ts';
@@ -183,7 +183,7 @@ export function mayHaveCommitted(
   wroteBefore: boolean,
 ): boolean {
   // A newer classification changes neither fact, and a batch must not check all its texts after each statement.
-  const { hasCommit, mayWrite } = request.description ?? describeRequest(request);
+  const { hasCommit, mayWrite } = getLastDescription(request);
   if (connection.role !== 'primary' || (statusAfter !== 'I' && !hasCommit)) return false;
   return mayWrite || (statusBefore !== 'I' && wroteBefore);
 }

@@ -13,6 +13,7 @@ import { FrontendMessageType } from '@understudy/wire';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { type ClientRequest, getSettingNames } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import type { RequestDescription } from '../requests/description/request-description.ts';
 import { customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { listUserFunctions, SettingNames } from '../requests/setting-names.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
@@ -41,11 +42,11 @@ export const UNKNOWN_TEXT: RequestAnalysis = {
 /** @param mayUseOtherCode True if the request may have run definitions that its classification does not rest on. */
 export function analyzeCompletion(
   entry: InFlightRequest,
+  { sideEffects, queries, mayCommitInternally }: RequestDescription,
   catalog: CatalogSnapshot | null,
   mayUseOtherCode: boolean,
 ): RequestAnalysis {
   const { request } = entry;
-  const { sideEffects, queries, mayCommitInternally } = request.description ?? describeRequest(request);
   if (entry.hasRunNothing || (sideEffects === 'nothing' && !mayUseOtherCode && !mayCommitInternally)) return NO_EFFECTS;
   if (hasRunUnknownText(entry, catalog)) return UNKNOWN_TEXT;
   const analyzed = queries.filter(each => !isUnknown(each));

@@ -39,6 +39,7 @@ import {
 } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
+import type { RequestDescription } from '../requests/description/request-description.ts';
 import { bindSettingNames, isOnlyMaintenance, pinForUnknownEffects } from '../requests/description/statements.ts';
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
@@ -365,7 +366,7 @@ class State {
    * must not serve another client.
    */
   applyReplicaCompletion(inFlight: InFlightRequest, status: TransactionStatus): 'clean' | 'dirty' {
-    for (const effect of this.#applyCompletedRequest(inFlight, status))
+    for (const effect of this.#applyCompletedRequest(inFlight, describeRequest(inFlight.request), status))
       this.#isReplicaConnectionDirty ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
     if (status !== 'I') return 'clean';
     const isDirty = this.#isReplicaConnectionDirty;
@@ -379,8 +380,9 @@ class State {
    */
   applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = inFlight;
-    const { mayWrite, mayWriteDespiteClassification, endsTransaction, hasCommit, checkout } = describeRequest(request);
-    const effects = this.#applyCompletedRequest(inFlight, status);
+    const description = describeRequest(request);
+    const { mayWrite, mayWriteDespiteClassification, endsTransaction, hasCommit, checkout } = description;
+    const effects = this.#applyCompletedRequest(inFlight, description, status);
     const counted = findPinCountChange(inFlight);
     if (counted !== null) this.pins.count(counted);
     else for (const effect of effects) this.pins.applyEffect(effect);
@@ -443,9 +445,13 @@ class State {
   }
 
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
-  #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
+  #applyCompletedRequest(
+    inFlight: InFlightRequest,
+    description: RequestDescription,
+    status: TransactionStatus,
+  ): readonly SessionEffect[] {
     const { request, failed } = inFlight;
-    const mayHaveRolledBack = failed || this.status === 'E' || describeRequest(request).hasRollback;
+    const mayHaveRolledBack = failed || this.status === 'E' || description.hasRollback;
     // In a failed transaction, only a rollback can complete.
     if (this.status === 'E' && inFlight.hasCompletedStatement) this.transactionFailure = null;
     this.#enter(status, updateTransaction(this, inFlight, status));

@@ -46,7 +46,12 @@ function route(sql: string | readonly string[], facts: Facts): Route {
   facts.session?.(state);
   const request = requestFromSql(...[sql].flat());
   facts.request?.(request);
-  return decideRoute(request, state, { ...IDLE_ROUTE_CONTEXT, maxWaitMs: 20, status: state.status, ...facts.context });
+  return decideRoute(request, describeRequest(request), state, {
+    ...IDLE_ROUTE_CONTEXT,
+    maxWaitMs: 20,
+    status: state.status,
+    ...facts.context,
+  });
 }
 
 function table(

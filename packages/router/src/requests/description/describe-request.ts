@@ -30,6 +30,13 @@ export function describeRequest(request: ClientRequest): RequestDescription {
   return description ?? keepDescription(request, findOrAnalyze(request));
 }
 
+/**
+ * Like {@link describeRequest}, but does not check each text for a newer classification. Use it only after that check
+ * in the same turn of the event loop, or for facts that no classification changes.
+ */
+export const getLastDescription = (request: ClientRequest): RequestDescription =>
+  request.description ?? describeRequest(request);
+
 function findOrAnalyze(request: ClientRequest): RequestDescription {
   const text = request.texts[0];
   if (text === undefined || request.texts.length > 1) return analyzeRequest(request);

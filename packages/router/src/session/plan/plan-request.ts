@@ -56,9 +56,9 @@ export function planRequest(
   context: PlanContext,
 ): RequestPlan | Exclude<Route, RequestPlan['route']> {
   if (VERIFIES_PLANS) verifyInputs(request, state);
-  const route = decideRoute(request, state, context);
-  if (route.kind !== 'read' && route.kind !== 'primary' && route.kind !== 'transaction-replica') return route;
   const description = describeRequest(request);
+  const route = decideRoute(request, description, state, context);
+  if (route.kind !== 'read' && route.kind !== 'primary' && route.kind !== 'transaction-replica') return route;
   const plan = {
     kind: 'server' as const,
     request,

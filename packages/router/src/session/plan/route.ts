@@ -15,6 +15,7 @@ import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, needsDiskSpace } from
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, isConfinedToFailedTransaction } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
+import type { RequestDescription } from '../../requests/description/request-description.ts';
 import { getSoleCustomSettingName } from '../../state/applied-effects.ts';
 import { isDeferredTransactionControl } from '../../state/deferred-control.ts';
 import { findLocalCommands, type LocalCommand } from '../../state/local-commands.ts';
@@ -92,11 +93,16 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
 };
 
 /** Returns the next step for a request. The checks are in order of precedence. */
-export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+export function decideRoute(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+  context: RouteContext,
+): Route {
   const { hasInFlight, status, transactionServerRole } = context;
   const { sentMessageCount, isSkipped } = request.progress;
   if (sentMessageCount > 0 && !isSkipped) return { kind: 'continue' };
-  const { hasRouterCommand, loneControl, mayBeLocal } = request.description ?? describeRequest(request);
+  const { hasRouterCommand, loneControl, mayBeLocal } = description;
   if (isSkipped || state.interceptsRequest(request) || hasRouterCommand)
     return { kind: hasInFlight ? 'await' : 'router' };
   // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
@@ -110,7 +116,9 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   const commands = mayBeLocal ? findLocalCommands(request, state, context.hasDedicatedBackend) : null;
   if (commands !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', commands };
   const route =
-    status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
+    status === 'I'
+      ? routeOutsideTransaction(request, description, state, context)
+      : routeInTransaction(request, description, state, context);
   const { fullPrimary } = context;
   const fillsDisk =
     route.kind === 'primary' &&
@@ -121,8 +129,12 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   return fillsDisk ? { kind: 'disk-full', member: fullPrimary } : route;
 }
 
-function routeOutsideTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const description = describeRequest(request);
+function routeOutsideTransaction(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+  context: RouteContext,
+): Route {
   const reason = findReasonToUsePrimary(request, state, context);
   if (reason !== null) return { kind: 'primary', reason };
   // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
@@ -137,12 +149,17 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
   if (clusterMode === 'standby' && description.isOnlySetOrShow) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
   if (clusterMode === 'standby' && description.isSyntacticallyRead) return routeRead(request, state, context);
-  return routeSessionSetup(request, state, context) ?? { kind: 'primary', reason: description.reason };
+  return routeSessionSetup(request, description, state, context) ?? { kind: 'primary', reason: description.reason };
 }
 
 /** Routes SET and similar statements to a replica, unless the session holds a backend that they must take effect on. */
-function routeSessionSetup(request: ClientRequest, state: SessionState, context: RouteContext): Route | null {
-  const server = describeRequest(request).setupServer;
+function routeSessionSetup(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+  context: RouteContext,
+): Route | null {
+  const server = description.setupServer;
   if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
   // The next statement probably runs where the last one did. A replica would first need the primary's position.
   if (state.hasJustUsedPrimary && getSoleCustomSettingName(request) !== null) return null;
@@ -193,18 +210,23 @@ export function getConsistencyLevel(
     : state.consistencyLevelFor(request);
 }
 
-function routeInTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+function routeInTransaction(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+  context: RouteContext,
+): Route {
   const { transactionServerRole } = context;
   const { transaction } = state;
   if (transactionServerRole === 'primary' || (transactionServerRole === null && transaction === null)) {
     return { kind: 'primary', reason: getReasonToStayOnPrimary(state) };
   }
   if (transaction === null || transaction.modes === null || staysOnReplica(state, context))
-    return routeInReadOnlyTransaction(request, state, context);
+    return routeInReadOnlyTransaction(request, description, state, context);
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
     findReasonToUsePrimary(request, state, context) ??
-    findReasonNotToLead(request, state) ??
+    findReasonNotToLead(request, description, state) ??
     findReasonToExpectWrite(request, state, context);
   if (transactionServerRole === 'replica')
     return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
@@ -263,8 +285,11 @@ function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: Sessio
  * Returns null for a leading request: one after which the transaction can still start on the primary unnoticed. Nothing
  * that it returned has to be compared there, so the move cannot fail because of other clients' writes.
  */
-function findReasonNotToLead(request: ClientRequest, state: SessionState): RouteReason | null {
-  const description = describeRequest(request);
+function findReasonNotToLead(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+): RouteReason | null {
   if (description.isPlainEnd) return null;
   // A fetch from an existing portal stays on its replica even with a stale catalog, because the portal cannot move.
   if (description.isPlainRead || description.isSetup || mayLeadWithRowLimit(request, state))
@@ -285,8 +310,12 @@ function mayLeadWithRowLimit(request: ClientRequest, state: SessionState): boole
 }
 
 /** Routes a request of a transaction that can run on a replica as a whole, with cursors and one snapshot. */
-function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const description = describeRequest(request);
+function routeInReadOnlyTransaction(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+  context: RouteContext,
+): Route {
   const { status, transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
