@@ -77,6 +77,8 @@ const STALL_TIMEOUT_MS = 20_000;
 /** The wait before the copy's server is started again after it has exited. */
 const RESTART_DELAY_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
+/** The postmaster itself kills its children after 5 s (SIGKILL_CHILDREN_AFTER_SECS in postmaster.c). */
+const IMMEDIATE_SHUTDOWN_TIMEOUT_MS = 30_000;
 
 /** The settings that differ from those of a member's replica. */
 const STANDBY_SETTINGS = [
@@ -407,10 +409,13 @@ async function readStreamStatus(connection: Connection, slotName: string): Promi
   };
 }
 
-/** Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it stops making progress. */
+/**
+ * Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it stops making progress. Throws
+ * `fence-incomplete` if that does not end either.
+ */
 export async function shutDownPostmaster(postmaster: Postmaster): Promise<void> {
   trySignal(postmaster.pid, 'SIGINT');
   if (!(await waitWhileProgressing(postmaster.pid, postmaster.exited, SHUTDOWN_TIMEOUT_MS)))
     trySignal(postmaster.pid, 'SIGQUIT');
-  await waitForExit(postmaster);
+  await waitForExit(postmaster, IMMEDIATE_SHUTDOWN_TIMEOUT_MS);
 }

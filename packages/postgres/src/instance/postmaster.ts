@@ -13,6 +13,7 @@ import {
   type OsAccount,
   type ProcessInfo,
   postgresEnvironment,
+  raceTimeout,
   spawnOptionsForAccount,
 } from '@understudy/os';
 import { readdir, realpath, rm } from '@understudy/os/fs';
@@ -42,11 +43,13 @@ export interface Postmaster {
 const EXIT_POLL_MS = 20;
 const CONNECT_TIMEOUT_MS = 2000;
 
-/** Waits for a postmaster that was told to exit at once. Node.js keeps running meanwhile, even without other work. */
-export async function waitForExit({ exited }: Postmaster): Promise<void> {
-  const keepAlive = setInterval(() => undefined, 60_000);
-  await exited;
-  clearInterval(keepAlive);
+/**
+ * Waits for a postmaster that was told to exit at once. Node.js keeps running meanwhile, even without other work.
+ * Throws `fence-incomplete` after `timeoutMs`.
+ */
+export async function waitForExit({ pid, exited }: Postmaster, timeoutMs: number): Promise<void> {
+  if ((await raceTimeout(exited, timeoutMs)) === null)
+    throw new PostgresError('fence-incomplete', `the postmaster, process ${pid}, did not exit within ${timeoutMs} ms`);
 }
 
 /**

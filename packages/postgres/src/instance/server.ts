@@ -347,7 +347,7 @@ export class PostgresServer {
    */
   async fence(): Promise<number> {
     const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
-    if (this.#postmaster) await waitForExit(this.#postmaster);
+    if (this.#postmaster) await waitForExit(this.#postmaster, FENCE_TIMEOUT_MS);
     return killed;
   }
 
