@@ -17,6 +17,7 @@ import {
   blockCatalogRefresh,
   FAILOVER_OPTIONS,
   fixture,
+  n2,
   openTransaction,
   useFailoverFixture,
   waitForCatalog,
@@ -110,6 +111,32 @@ test('a transaction survives the checkout of a backend that was terminated while
   await inserted;
   await c.query('commit');
   expect((await admin.query('table t')).rows).toEqual([{ i: 0 }, { i: 1 }]);
+});
+
+test('a pinned session keeps its lock when its idle backend on a replica is terminated', async () => {
+  await fixture.proxy.reload(
+    testProxyOptions({ ...FAILOVER_OPTIONS, lanes: 'off', roleReplicas: { postgres: n2.id } }),
+  );
+  const [c, other, admin] = [await connectClient(fixture), await connectClient(fixture), await connectTo(n2)];
+  await c.query('select pg_advisory_lock(1)');
+  await waitForCatalog(c);
+  const pids = (await admin.query(`SELECT pid ${POOLED}`)).rows.map(({ pid }) => pid as number);
+  expect(pids).not.toEqual([]);
+  await Promise.all(pids.map(stopInSystemCall));
+  await admin.query(`SELECT pg_terminate_backend(pid) ${POOLED}`);
+
+  // The router learns of the termination only when the session has checked that backend out again.
+  let isAnswered = false;
+  const read = c.query('table t').finally(() => (isAnswered = true));
+  await until('the read waits for its backend, or has moved on', async () => {
+    const { rows } = await other.query('SHOW understudy.pools');
+    return isAnswered || rows.some(({ role, connections, idle }) => role === 'replica' && idle !== connections);
+  }).finally(() => {
+    for (const pid of pids) process.kill(pid, 'SIGCONT');
+  });
+  await read;
+  await waitForCatalog(c);
+  expect((await c.query('select pg_advisory_unlock(1) as held')).rows).toEqual([{ held: true }]);
 });
 
 test('a transaction that begins after the termination of a backend that its session held without state survives', async () => {
