@@ -11,13 +11,13 @@ import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
 import type { Endpoint } from '../peers/peer.ts';
 import { runPgbench } from './pgbench.ts';
+import { warmUpRouter } from './warm-up.ts';
 
 /**
  * pgbench scale factor, 100,000 accounts each. The data fits in memory, so that the benchmark measures routers and not
  * disks.
  */
 const SCALE = 10;
-const WARM_UP_SECONDS = 2;
 const START_TIMEOUT_MS = 120_000;
 /**
  * The servers are saturated or CPU-capped on purpose, and their slowness must not trigger a failover. These settings do
@@ -136,7 +136,9 @@ export class BenchCluster {
   /** Warms up the JIT compiler, as it would be in a router under production load. */
   async warmUp(): Promise<void> {
     for (const mode of ['simple', 'extended', 'prepared'] as const)
-      await runPgbench({ to: this.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
+      await warmUpRouter(this.router, seconds =>
+        runPgbench({ to: this.router, mode, clients: 8, seconds, work: ['-S'] }, () => undefined),
+      );
   }
 
   async stop(): Promise<void> {

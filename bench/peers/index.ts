@@ -1,5 +1,6 @@
 // Maps each peer's name to the function that starts it.
 
+import { startBareRelay } from './bare-relay.ts';
 import { startDirect } from './direct.ts';
 import { startHaproxy } from './haproxy.ts';
 import { startOdyssey } from './odyssey.ts';
@@ -14,6 +15,7 @@ export const PEER_STARTERS: Readonly<Record<PeerName, StartPeer>> = {
   direct: startDirect,
   understudy: startUnderstudy,
   other: startOther,
+  relay: startBareRelay,
   pgbouncer: startPgbouncer,
   pgpool: startPgpool,
   haproxy: startHaproxy,

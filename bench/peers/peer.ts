@@ -25,7 +25,17 @@ export interface Peer {
   stop(): Promise<void>;
 }
 
-export const PEERS = ['direct', 'understudy', 'other', 'pgbouncer', 'pgpool', 'haproxy', 'odyssey', 'pgcat'] as const;
+export const PEERS = [
+  'direct',
+  'understudy',
+  'other',
+  'relay',
+  'pgbouncer',
+  'pgpool',
+  'haproxy',
+  'odyssey',
+  'pgcat',
+] as const;
 export type PeerName = (typeof PEERS)[number];
 
 /** A peer that is not installed, with instructions for getting it. */

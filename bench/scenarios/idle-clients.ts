@@ -26,7 +26,7 @@ export const IDLE_CLIENT_SCENARIOS: readonly Scenario[] = [
 ];
 
 async function measureIdle(peer: Peer, environment: BenchEnvironment): Promise<Measurement> {
-  const count = ['direct', 'pgpool', 'haproxy'].includes(peer.name) ? FEW_CLIENTS : CLIENTS;
+  const count = ['direct', 'relay', 'pgpool', 'haproxy'].includes(peer.name) ? FEW_CLIENTS : CLIENTS;
   const to = requireEndpoint(peer, 'read', 'simple');
   const before = { router: memoryBytes(peer.pids()), servers: memoryBytes(environment.postmasters) };
   const startedAt = performance.now();

@@ -53,7 +53,7 @@ test('a partial run shows its results, and names the missing parts', () => {
   const workloads = [resultOf('more', [3000], [1000]), resultOf('less', [null], [null])];
   const results = { ...EMPTY, workloads, problems: ['Capped replicas: no cgroup'] };
   const text = formatResults(results);
-  expect(text).toContain('| A | 3,000 | – | 1,000 | 3.00 (3.00–3.00) | –/– |');
+  expect(text).toContain('| A | 3,000 | – | – | 1,000 | 3.00 (3.00–3.00) | –/–/– |');
   expect(text).toContain('- Capped replicas: no cgroup');
   expect(text).not.toContain('More replicas');
   expect(drawResults(results)).not.toContain('NaN');

@@ -13,6 +13,7 @@ import { parseArgs } from 'node:util';
 import { BenchCluster } from '../lib/cluster.ts';
 import { describeMachine } from '../lib/machine.ts';
 import { type BenchEnvironment, runScenario } from '../lib/scenario.ts';
+import { MAX_WARM_UP_SECONDS, WARM_UP_STATEMENTS, warmUpRouter } from '../lib/warm-up.ts';
 import { PEER_STARTERS } from '../peers/index.ts';
 import type { Peer } from '../peers/peer.ts';
 import { supportsPreparedStatements } from '../peers/pgbouncer.ts';
@@ -46,7 +47,6 @@ const { values } = parseArgs({
 
 const PAGE = 'performance.md';
 const MAX_CLIENTS = 128;
-const WARM_UP_SECONDS = 6;
 /** Each direct client needs a connection, beside the pools of the others. */
 const MAX_CONNECTIONS = 400;
 /** From statfs(2). */
@@ -86,7 +86,8 @@ async function describeSetup(cluster: BenchCluster, peers: readonly Peer[]): Pro
   return (
     `Measured on ${cores} cores (${cpu}), data ${storage}: PostgreSQL ${String(server?.['server_version'])}, ` +
     `Node.js ${node.slice(1)}, PgBouncer ${pgbouncer ?? 'missing'}${mode}. ` +
-    `Medians of ${rounds} alternating ${seconds}-second rounds, with ranges. Only Understudy gets a warm-up for each row.`
+    `Medians of ${rounds} alternating ${seconds}-second rounds, with ranges. Before each row of throughput or CPU time, ` +
+    `Understudy serves ${WARM_UP_STATEMENTS.toLocaleString('en-US')} of its statements, or as many as take ${MAX_WARM_UP_SECONDS} s.`
   );
 }
 
@@ -96,8 +97,9 @@ function listParts(cluster: BenchCluster, peers: Peer[], environment: BenchEnvir
       id: workload.id,
       title: workload.title,
       run: async () => {
-        // An unmeasured run lets the router's JIT compiler and prepared statements warm up.
-        await workload.measure(peers[0]!, { ...environment, seconds: WARM_UP_SECONDS });
+        const load = (forSeconds: number) => workload.measure(peers[0]!, { ...environment, seconds: forSeconds });
+        // The rows of latency send a few point reads, for which the cluster is already warm.
+        await (workload.better === 'more' ? warmUpRouter(cluster.router, load) : load(seconds));
         const result = await runScenario(workload, peers, environment, rounds, log);
         results.workloads.push(result);
         for (const [name, { error }] of Object.entries(result.peers))

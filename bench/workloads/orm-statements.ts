@@ -6,6 +6,7 @@ import type { BenchCluster } from '../lib/cluster.ts';
 import { cpuMicroseconds, mainThreadCpuMicroseconds, readProcessTable } from '../lib/process-times.ts';
 import type { BenchEnvironment } from '../lib/scenario.ts';
 import { median } from '../lib/stats.ts';
+import { warmUpRouter } from '../lib/warm-up.ts';
 import type { Endpoint } from '../peers/peer.ts';
 
 export interface OrmResult {
@@ -21,7 +22,6 @@ export interface OrmResult {
 type Statement = string | readonly [sql: string, parameters: unknown[]];
 
 const CLIENTS = 8;
-const WARM_UP_SECONDS = 4;
 const ROWS = 5_000;
 const DEADLOCK_DETECTED = '40P01';
 
@@ -107,7 +107,7 @@ export async function measureOrmStatements(
     const samples: Omit<OrmResult, 'title'>[] = [];
     await withClients(cluster.router, routed =>
       withClients(cluster.primary, async direct => {
-        await measure(cluster, routed, createStatements, WARM_UP_SECONDS);
+        await warmUpRouter(cluster.router, forSeconds => measure(cluster, routed, createStatements, forSeconds));
         await measure(cluster, direct, createStatements, 0.5);
         while (samples.length < rounds) {
           const { routerUs, primaryUs } = await measure(cluster, routed, createStatements, seconds);

@@ -31,6 +31,7 @@ export const CHART_PATH = 'images/workloads.svg';
 export const PAGE_PEERS = [
   { name: 'understudy', label: 'Understudy' },
   { name: 'direct', label: 'Direct' },
+  { name: 'relay', label: 'Relay' },
   { name: 'pgbouncer', label: 'PgBouncer' },
 ] as const;
 
@@ -113,14 +114,14 @@ function formatThroughput(results: readonly ScenarioResult[]): string[] {
   return section(
     'Throughput on one shared machine',
     [
-      "Operations a second. CPU is the router's microseconds per statement, Understudy/PgBouncer.",
+      "Operations a second. CPU is the router's microseconds per statement, Understudy/Relay/PgBouncer.",
       ...describeSlowerRows(results),
     ],
     ['', ...PAGE_PEERS.map(({ label }) => label), '÷ PgBouncer', 'CPU'],
     results.map(result => [
       ...formatValues(result),
       formatRatio(ratioToPeer(result, 'pgbouncer')),
-      (['understudy', 'pgbouncer'] as const)
+      (['understudy', 'relay', 'pgbouncer'] as const)
         .map(peer => medianValue(result, peer, 'statementUs')?.toFixed(0) ?? '–')
         .join('/'),
     ]),

@@ -4,6 +4,7 @@ import type { BenchCluster } from '../lib/cluster.ts';
 import { runPgbench } from '../lib/pgbench.ts';
 import { cpuMicroseconds, mainThreadCpuMicroseconds, readProcessTable } from '../lib/process-times.ts';
 import type { BenchEnvironment } from '../lib/scenario.ts';
+import { warmUpRouter } from '../lib/warm-up.ts';
 import { type Mix, writeScripts } from './blog.ts';
 
 const WORKLOADS: readonly { title: string; mix: Mix; readsPerScript: number }[] = [
@@ -11,7 +12,8 @@ const WORKLOADS: readonly { title: string; mix: Mix; readsPerScript: number }[] 
   { title: 'Pages', mix: { page: 25, edit: 1 }, readsPerScript: 100 / 26 },
 ];
 const CLIENTS = 64;
-const WARM_UP_SECONDS = 6;
+/** The logins fall into these first seconds, which do not count. */
+const RAMP_SECONDS = 2;
 
 export interface SizingResult {
   readonly title: string;
@@ -41,12 +43,14 @@ export async function measureSizing(
   for (const { title, mix, readsPerScript } of WORKLOADS) {
     const samples: { readonly tps: number; readonly timesUs: number[] }[] = [];
     const load = {
+      to: cluster.router,
       mode: 'extended',
       clients: CLIENTS,
       threads: 1,
       work: writeScripts(mix, setting.directory),
     } as const;
-    await runPgbench({ ...load, to: cluster.router, seconds: WARM_UP_SECONDS + rounds * seconds }, ({ tps }) =>
+    await warmUpRouter(cluster.router, forSeconds => runPgbench({ ...load, seconds: forSeconds }, () => undefined));
+    await runPgbench({ ...load, seconds: RAMP_SECONDS + rounds * seconds }, ({ tps }) =>
       samples.push({ tps, timesUs: readTimes() }),
     );
     const [first, ...rest] = samples.slice(-rounds * seconds - 1);
