@@ -84,13 +84,16 @@ export class ServerBudget {
   }
 
   get #shareMax(): number {
-    return Math.max(1, this.#allowance - INTERNAL_CONNECTIONS);
+    return Math.max(1 + this.#minReserve, this.#allowance - INTERNAL_CONNECTIONS);
   }
 
-  /** Even a small share has a reserve if the whole budget has one. */
+  /** Even the smallest share has a reserve if the whole budget has one. */
+  get #minReserve(): number {
+    return Math.min(1, getReserve(this.#options.maxServerConnections - INTERNAL_CONNECTIONS));
+  }
+
   #getReserve(shareMax: number): number {
-    const whole = getReserve(this.#options.maxServerConnections - INTERNAL_CONNECTIONS);
-    return Math.max(getReserve(shareMax), Math.min(whole, Number(shareMax > 1)));
+    return Math.max(getReserve(shareMax), this.#minReserve);
   }
 
   /** True if connections are too scarce to open one merely because it would be better than an idle one. */

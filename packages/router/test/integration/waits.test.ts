@@ -166,6 +166,21 @@ test('G11: a router keeps its reserve when another one asks for the connections 
   await Promise.all(writes);
 });
 
+test('G11: a router has a reserve even if another one has taken nearly the whole budget first', async () => {
+  const options = { maxServerConnections: 40, queueTimeoutMs: 20_000 };
+  const [early, lock] = [await loginMany(await startExtraProxy(fixture, options), 30), await lockAudit()];
+  const writes = early.map(each => each.query('INSERT INTO audit VALUES (0)'));
+  await until('the first router is blocked', async () => (await lock.countBlocked()) === 30);
+  const second = await startExtraProxy(fixture, options);
+  const smallClaim = "SELECT FROM pg_stat_activity WHERE application_name ~ 'limit=40 claim=. '";
+  await until('the second router has its share', async () => (await sql(fixture.primary, smallClaim)).length);
+  writes.push(...(await loginMany(second, 3)).map(each => each.query('INSERT INTO audit VALUES (0)')));
+  await until('the second router is blocked', async () => (await lock.countBlocked()) > 30);
+  await (await login(second, 'jobs')).query(INSERT);
+  await lock.unlock();
+  await Promise.all(writes);
+});
+
 test('G11: abandoned writes count until their backends exit, and still finish', async () => {
   const options = { poolSize: 2, maxServerConnections: INTERNAL + 5 };
   const proxy = await startExtraProxy(fixture, options);
