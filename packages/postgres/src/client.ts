@@ -1,7 +1,8 @@
 // Connections to a server: logins, TLS, queries, SQL scripts and the WAL stream.
 
 export { assertUsableCertificate, describeExpiry, parseCertificates } from './client/certificate-checks.ts';
-export { type Connection, type Endpoint, type QueryRow, withConnection } from './client/connection.ts';
+export type { Connection, Endpoint, QueryRow } from './client/connection.ts';
+export { getFirstRow, queryOnce, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
 export {
   AGENT_DATABASE,

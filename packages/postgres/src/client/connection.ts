@@ -44,7 +44,15 @@ export interface ConnectionLogin extends RoleCredentials {
   readonly database: string;
 }
 
-export type QueryRow = Readonly<Record<string, string | null>>;
+/** A row's values as text. The caller vouches that a `NotNull` column has a value in each statement that selects it. */
+export type QueryRow<NotNull extends string = never> = Readonly<Record<string, string | null>> &
+  ([NotNull] extends [never] ? unknown : Readonly<Record<NotNull, string>>);
+
+/** Returns the row of a query that always has one, such as a SELECT without FROM. Throws an Error otherwise. */
+export function getFirstRow<Row extends QueryRow>([row]: readonly Row[] = []): Row {
+  if (row === undefined) throw new Error('a query that must return a row has returned none');
+  return row;
+}
 
 /** The methods of the driver's connection for COPY FROM STDIN, which its type declarations omit. */
 export interface CopyInConnection {
@@ -62,7 +70,11 @@ export interface Connection {
   /** The role and database that the login succeeded with. */
   readonly login: ConnectionLogin;
   /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
-  query(text: string): Promise<readonly (readonly QueryRow[])[]>;
+  query<NotNull extends string = never>(text: string): Promise<readonly (readonly QueryRow<NotNull>[])[]>;
+  /** Runs one statement and returns its rows. */
+  queryRows<NotNull extends string = never>(text: string): Promise<readonly QueryRow<NotNull>[]>;
+  /** Runs one statement and returns its first row. Throws an Error if there is none. */
+  queryRow<NotNull extends string = never>(text: string): Promise<QueryRow<NotNull>>;
   readonly client: pg.Client;
   readonly socket: Socket;
   /** The stream that carries the protocol: the socket itself, or the TLS layer on top of it. */
@@ -106,6 +118,15 @@ export async function withConnection<T>(
   } finally {
     connection.close();
   }
+}
+
+/** Runs one or more statements on a connection of their own, and returns the rows of each. See withConnection. */
+export function queryOnce<NotNull extends string = never>(
+  endpoint: Endpoint,
+  options: ConnectionOptions,
+  text: string,
+): Promise<readonly (readonly QueryRow<NotNull>[])[]> {
+  return withConnection(endpoint, options, connection => connection.query<NotNull>(text));
 }
 
 /**
@@ -182,8 +203,8 @@ class ReusableConnection implements Connection {
   /** Logs in, and overrides those session defaults that the startup packet cannot name for every server version. */
   async connect(): Promise<void> {
     let major: number | null = null;
-    this.client.connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) => {
-      if (parameterName === 'server_version') major = Number.parseInt(parameterValue!, 10);
+    this.client.connection.on('parameterStatus', (status: { parameterName: string; parameterValue: string }) => {
+      if (status.parameterName === 'server_version') major = Number.parseInt(status.parameterValue, 10);
     });
     await this.client.connect();
     // A physical replication connection runs no SQL, and its commands run outside transactions.
@@ -228,9 +249,17 @@ class ReusableConnection implements Connection {
     return this.client.connection.stream as Socket;
   }
 
-  async query(text: string): Promise<readonly (readonly QueryRow[])[]> {
-    const result = (await this.client.query(text)) as pg.QueryResult<QueryRow> | pg.QueryResult<QueryRow>[];
-    return (Array.isArray(result) ? result : [result]).map(({ rows }) => rows);
+  async query<NotNull extends string = never>(text: string): Promise<readonly (readonly QueryRow<NotNull>[])[]> {
+    // The driver returns an array if there are several statements.
+    return [await this.client.query<QueryRow<NotNull>>(text)].flat().map(({ rows }) => rows);
+  }
+
+  async queryRows<NotNull extends string = never>(text: string): Promise<readonly QueryRow<NotNull>[]> {
+    return (await this.query<NotNull>(text))[0] ?? [];
+  }
+
+  async queryRow<NotNull extends string = never>(text: string): Promise<QueryRow<NotNull>> {
+    return getFirstRow(await this.queryRows<NotNull>(text));
   }
 
   /** Sends Terminate if the server is still connected, and closes the socket without waiting for a response. */

@@ -12,10 +12,10 @@ let lastStatementId = 0;
  * it stays prepared as long as the connection lives. A constant such as `'name'::regrole` is resolved only once; use
  * `to_regrole('name')`.
  */
-export async function queryPrepared(
+export async function queryPrepared<NotNull extends string = never>(
   connection: Connection,
   ...statements: readonly string[]
-): Promise<readonly (readonly QueryRow[])[]> {
+): Promise<readonly (readonly QueryRow<NotNull>[])[]> {
   const names = preparedNames.get(connection) ?? new Map<string, string>();
   preparedNames.set(connection, names);
   // A failed query may leave some of its statements prepared, so a name is never used again.
@@ -24,7 +24,7 @@ export async function queryPrepared(
     ...[...added].map(([sql, name]) => `PREPARE ${name} AS ${sql}`),
     ...statements.map(sql => `EXECUTE ${names.get(sql) ?? added.get(sql)}`),
   ];
-  const results = await connection.query(commands.join(';'));
+  const results = await connection.query<NotNull>(commands.join(';'));
   for (const [sql, name] of added) names.set(sql, name);
   return results.slice(added.size);
 }

@@ -14,7 +14,7 @@ export function parseAutoConf(text: string): PostgresSettings {
   const entries = text.split('\n').flatMap(line => {
     const [, name, quoted, word] = ASSIGNMENT.exec(line) ?? [];
     const value = word ?? quoted?.replace(/''|\\(.)/g, (_, escaped = "'") => ESCAPES[escaped] ?? escaped);
-    return name === undefined ? [] : [[name.toLowerCase(), value!] as const];
+    return name === undefined || value === undefined ? [] : [[name.toLowerCase(), value] as const];
   });
   return Object.fromEntries(entries);
 }

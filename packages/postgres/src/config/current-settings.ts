@@ -39,7 +39,7 @@ export async function readCurrentSettings(
   connection: Connection,
   condition = 'true',
 ): Promise<readonly CurrentSetting[]> {
-  const [rows = []] = await connection.query(`${SETTINGS_SQL} ${condition} ORDER BY name`);
+  const [rows = []] = await connection.query<SettingColumn>(`${SETTINGS_SQL} ${condition} ORDER BY name`);
   return rows.map(parseSetting);
 }
 
@@ -49,22 +49,25 @@ export async function readCurrentSettings(
  */
 export async function readVisibleResultSettings(connection: Connection): Promise<readonly CurrentSetting[]> {
   // The query uses no operator, because search_path is the server's.
-  const [rows = []] = await connection.query(
+  const [rows = []] = await connection.query<SettingColumn>(
     'SELECT pg_catalog.lower(name) AS name, setting AS value, source, context, boot_val FROM pg_catalog.pg_settings',
   );
   return rows
-    .filter(({ name, source }) => RESULT_SETTINGS.includes(name!) && SERVER_WIDE_SOURCES_SQL.includes(`'${source}'`))
+    .filter(({ name, source }) => RESULT_SETTINGS.includes(name) && SERVER_WIDE_SOURCES_SQL.includes(`'${source}'`))
     .map(parseSetting);
 }
 
-function parseSetting({ name, value, source, context, pending_restart, boot_val }: QueryRow): CurrentSetting {
+type SettingColumn = 'name' | 'value' | 'source';
+
+function parseSetting(row: QueryRow<SettingColumn>): CurrentSetting {
+  const { name, value, source, context, pending_restart, boot_val } = row;
   return {
-    name: name!,
-    value: value!,
-    source: source!,
+    name,
+    value,
+    source,
     isPendingRestart: pending_restart === 't',
     context: context ?? null,
-    isBuiltInDefault: normalizeSettingValue(name!, value!) === normalizeSettingValue(name!, boot_val ?? ''),
+    isBuiltInDefault: normalizeSettingValue(name, value) === normalizeSettingValue(name, boot_val ?? ''),
   };
 }
 

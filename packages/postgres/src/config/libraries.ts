@@ -20,11 +20,11 @@ export async function findMissingLibraries(
   names: readonly string[],
 ): Promise<readonly string[]> {
   if (names.length === 0) return [];
-  const [[paths] = []] = await connection.query(
+  const { directory, path } = await connection.queryRow<'directory' | 'path'>(
     "SELECT setting AS directory, current_setting('dynamic_library_path') AS path FROM pg_config WHERE name = 'PKGLIBDIR'",
   );
   const queries = names.map(name => {
-    const files = listLibraryFiles(name, paths!['directory']!, paths!['path']!).map(file => pg.escapeLiteral(file));
+    const files = listLibraryFiles(name, directory, path).map(file => pg.escapeLiteral(file));
     return `SELECT 1 FROM unnest(ARRAY[${files.join()}]::text[]) file WHERE NOT (pg_stat_file(file, true)).isdir`;
   });
   const results = await connection.query(queries.join('; '));

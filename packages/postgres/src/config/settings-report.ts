@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { HOT_STANDBY_SETTINGS, type HotStandbySettingValues } from '@understudy/core/cluster';
-import type { Connection, QueryRow } from '../client/connection.ts';
+import { type Connection, getFirstRow, type QueryRow } from '../client/connection.ts';
 import { queryPrepared } from '../client/prepared.ts';
 import { readResultSettingDigests } from './current-settings.ts';
 
@@ -52,7 +52,8 @@ const lastReports = new WeakMap<Connection, { readonly sources: QueryRow; readon
 
 /** Reads the settings only if they can have changed since this connection's last call. Throws connection errors. */
 export async function readSettingsReport(connection: Connection): Promise<SettingsReport> {
-  const readSources = async (): Promise<QueryRow> => (await queryPrepared(connection, SETTINGS_SOURCES_SQL))[0]![0]!;
+  const readSources = async (): Promise<QueryRow> =>
+    getFirstRow((await queryPrepared(connection, SETTINGS_SOURCES_SQL))[0]);
   const sources = await readSources();
   const last = lastReports.get(connection);
   if (last && isDeepStrictEqual(last.sources, sources)) return last.report;

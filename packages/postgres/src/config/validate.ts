@@ -19,7 +19,7 @@ export async function validateSettings(
   if (Object.keys(settings).length === 0) return null;
   const { exitCode, stderr } = await showSetting(provider, account, settings, 'port');
   if (exitCode === 0) return null;
-  const messages = [...stderr.matchAll(/(?:FATAL|HINT): {2}(.*)/g)].map(match => match[1]!);
+  const messages = stderr.match(/(?<=(?:FATAL|HINT): {2}).*/g) ?? [];
   return messages.length > 0 ? messages.join(' ').replace(/\.$/, '') : stderr.trim();
 }
 

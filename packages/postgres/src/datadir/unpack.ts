@@ -51,7 +51,7 @@ export async function unpackArchive(
       hash?.update(bytes);
       if (smallFiles.set(target, bytes).size === SMALL_FILES_AT_ONCE) await writeSmallFiles();
     }
-    onDigest?.(path, { size, sha256: hash!.digest('hex') });
+    if (hash) onDigest?.(path, { size, sha256: hash.digest('hex') });
     files += 1;
   }
   await writeSmallFiles();

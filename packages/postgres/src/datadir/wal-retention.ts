@@ -47,17 +47,20 @@ async function createSlots(source: Endpoint, lastingSlot: string | null, signal:
   const connection = await openConnection(source, options);
   const slot = `understudy_copy_${randomBytes(4).toString('hex')}`;
   // Any error drops a session's temporary slots, and errors are expected for the lasting slot.
-  let second: typeof connection | undefined;
+  let lasting: { readonly session: typeof connection; readonly slot: string } | undefined;
   const close = (): void => {
     connection.close();
-    second?.close();
+    lasting?.session.close();
   };
   try {
     await connection.runWithTimeout(options, async () => {
       await connection.query(`CREATE_REPLICATION_SLOT "${slot}" TEMPORARY PHYSICAL RESERVE_WAL`);
     });
-    if (lastingSlot !== null) second = await openConnection(source, options);
-    await second?.runWithTimeout(options, () => ensureSlot(second!, lastingSlot!));
+    if (lastingSlot !== null) {
+      const session = await openConnection(source, options);
+      lasting = { session, slot: lastingSlot };
+      await session.runWithTimeout(options, () => ensureSlot(session, lastingSlot));
+    }
   } catch (error) {
     close();
     throw error;
@@ -66,7 +69,9 @@ async function createSlots(source: Endpoint, lastingSlot: string | null, signal:
     await connection.query(`SELECT pg_catalog.pg_replication_slot_advance(slot_name, '${formatLsn(lsn)}')
       FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND restart_lsn < '${formatLsn(lsn)}'`);
     // The source's agent may be using the slot at this moment. The next call makes up for that.
-    await second?.runWithTimeout(options, () => advanceSlot(second, lastingSlot!, lsn)).catch(() => undefined);
+    await lasting?.session
+      .runWithTimeout(options, () => advanceSlot(lasting.session, lasting.slot, lsn))
+      .catch(() => undefined);
   };
   // PostgreSQL ends the session of a slot that it invalidates (InvalidatePossiblyObsoleteSlot in slot.c).
   const isIntact = (): Promise<boolean> =>

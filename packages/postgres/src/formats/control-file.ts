@@ -82,15 +82,10 @@ const MAX_BACKENDS = 262_143;
 function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStandbySettings'] {
   const layout = findLayout(bytes);
   if (layout === null) return null;
-  const values = HOT_STANDBY_SETTINGS.map(
-    (name, i) =>
-      [
-        name,
-        bytes.readInt32LE(layout.minRecoveryPoint + OFFSETS_FROM_MIN_RECOVERY_POINT.requiredSettings + 4 * i),
-      ] as const,
-  );
-  const isPlausible =
-    values.every(([, value]) => value >= 0 && value <= MAX_BACKENDS) && values[0]![1] > 0 && values[4]![1] >= 10;
+  const offset = layout.minRecoveryPoint + OFFSETS_FROM_MIN_RECOVERY_POINT.requiredSettings;
+  const read = (i: number): number => bytes.readInt32LE(offset + 4 * i);
+  const values = HOT_STANDBY_SETTINGS.map((name, i) => [name, read(i)] as const);
+  const isPlausible = values.every(([, value]) => value >= 0 && value <= MAX_BACKENDS) && read(0) > 0 && read(4) >= 10;
   return isPlausible ? Object.fromEntries(values) : null;
 }
 

@@ -63,11 +63,9 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
  * xlog.c). The history then lists later timelines, and ends before they begin.
  */
 export function withoutUnreachedTimelines(history: TimelineHistory): TimelineHistory {
-  const endLsn = history.at(-1)?.endLsn ?? 0n;
-  const index = history.findIndex(end => end.endLsn > endLsn);
-  return index === -1
-    ? history
-    : [...history.slice(0, index), { ...history.at(-1)!, timeline: history[index]!.timeline }];
+  const last = history.at(-1);
+  const later = last && history.find(end => end.endLsn > last.endLsn);
+  return later ? [...history.slice(0, history.indexOf(later)), { ...last, timeline: later.timeline }] : history;
 }
 
 /** Applies `withoutUnreachedTimelines` to the newest history file of a server that was promoted and has stopped. */

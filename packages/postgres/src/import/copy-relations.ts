@@ -55,18 +55,12 @@ export async function listRelations(
   signal?: AbortSignal,
 ): Promise<readonly Relation[]> {
   // The target of a logical copy may have more keywords than the source.
-  const rows = await runStatements(
+  const rows = await runStatements<'oid' | 'name' | 'copyOut' | 'copyIn'>(
     endpoint,
     [`SET quote_all_identifiers = ${copy === 'logical'}`, relationsSql(copy === 'logical')],
     signal,
   );
-  return rows.map(({ oid, name, destination = null, copyOut, copyIn }) => ({
-    oid: oid!,
-    name: name!,
-    destination,
-    copyOut: copyOut!,
-    copyIn: copyIn!,
-  }));
+  return rows.map(row => ({ ...row, destination: row['destination'] ?? null }));
 }
 
 function withSession<T>(endpoint: Endpoint, signal: AbortSignal, use: (session: Connection) => Promise<T>): Promise<T> {
@@ -131,10 +125,8 @@ export async function copyRelations(
 }
 
 async function copySequence(from: Connection, to: Connection, name: string): Promise<void> {
-  const [[state] = []] = await from.query(`SELECT last_value, is_called FROM ${name}`);
-  await to.query(
-    `SELECT setval(${pg.escapeLiteral(name)}, ${BigInt(state!['last_value']!)}, ${state!['is_called'] === 't'})`,
-  );
+  const state = await from.queryRow<'last_value' | 'is_called'>(`SELECT last_value, is_called FROM ${name}`);
+  await to.query(`SELECT setval(${pg.escapeLiteral(name)}, ${BigInt(state.last_value)}, ${state.is_called === 't'})`);
 }
 
 /** Streams the output of one COPY into another. The source's socket is paused while the target's is full. */

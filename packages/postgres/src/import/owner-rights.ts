@@ -43,9 +43,9 @@ export async function allowOwnersToLoad(
   condition: string,
   signal: AbortSignal,
 ): Promise<() => Promise<unknown>> {
-  const obstacles = await runStatements(target, [obstaclesSql(condition)], signal);
+  const obstacles = await runStatements<'lift' | 'restore'>(target, [obstaclesSql(condition)], signal);
   const run = (step: 'lift' | 'restore') =>
-    runStatements(target, [DISABLE_TRIGGERS_SQL, ...obstacles.map(each => each[step]!)], signal);
+    runStatements(target, [DISABLE_TRIGGERS_SQL, ...obstacles.map(each => each[step])], signal);
   await run('lift');
   return () => run('restore');
 }

@@ -13,7 +13,7 @@ import {
   writeFileAtomically,
 } from '@understudy/os';
 import { mkdtemp, rename, rm } from '@understudy/os/fs';
-import { type Endpoint, withConnection } from '../client/connection.ts';
+import { type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';
 import { computeRecoverySettings, computeStartupArgs } from '../config/recovery-settings.ts';
 import { installSettingsFiles, writeInheritedSettingsFile } from '../config/settings-files.ts';
@@ -75,14 +75,11 @@ export interface ExternalServerInfo {
  */
 export async function assertCanTakeBaseBackup(endpoint: Endpoint, willStream: boolean): Promise<void> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
-  if (willStream)
-    await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
-      connection.query('IDENTIFY_SYSTEM'),
-    );
+  if (willStream) await queryOnce({ ...endpoint, protocol: 'replication' }, options, 'IDENTIFY_SYSTEM');
   // A successful connection is not enough. Managed services accept replication connections from roles without the
   // REPLICATION attribute, but allow those roles only logical replication.
   const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
-  const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
+  const [rows = []] = await queryOnce(endpoint, options, sql);
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
 }
 

@@ -3,7 +3,7 @@
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import pg from 'pg';
-import { type Endpoint, withConnection } from '../client/connection.ts';
+import { type Endpoint, queryOnce } from '../client/connection.ts';
 import { runStatements } from './logical/catalog.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
@@ -29,11 +29,10 @@ export function importSlotName(dataDirectory: string, database?: string): string
 /** Lists the source's slots whose names match a regular expression. Throws connection errors. */
 export async function listImportSlots(source: Endpoint, pattern: string): Promise<readonly ImportSlot[]> {
   const options = { applicationName: 'understudy_copy', timeoutMs: QUERY_TIMEOUT_MS };
-  const [rows = []] = await withConnection({ ...source, protocol: 'sql' }, options, connection =>
-    connection.query(`SELECT slot_name, database,
+  const sql = `SELECT slot_name, database,
         greatest(0, CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn) AS bytes
-      FROM pg_replication_slots WHERE slot_name ~ ${pg.escapeLiteral(pattern)} ORDER BY 1`),
-  );
+      FROM pg_replication_slots WHERE slot_name ~ ${pg.escapeLiteral(pattern)} ORDER BY 1`;
+  const [rows = []] = await queryOnce({ ...source, protocol: 'sql' }, options, sql);
   return rows.map(({ slot_name: name, database = null, bytes }) => ({
     name: name ?? '',
     database,

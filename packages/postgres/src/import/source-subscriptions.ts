@@ -17,10 +17,10 @@ export interface SourceSubscription {
 
 /** Lists the subscriptions of all databases. Any role may. Throws connection errors. */
 export async function listSubscriptions(server: Endpoint): Promise<readonly SourceSubscription[]> {
-  const rows = await runStatements(server, [
+  const rows = await runStatements<'datname' | 'subname'>(server, [
     'SELECT datname, subname, subenabled FROM pg_subscription JOIN pg_database d ON d.oid = subdbid ORDER BY 1, 2',
   ]);
-  return rows.map(row => ({ database: row['datname']!, name: row['subname']!, isEnabled: row['subenabled'] === 't' }));
+  return rows.map(row => ({ database: row.datname, name: row.subname, isEnabled: row['subenabled'] === 't' }));
 }
 
 export function formatSubscriptionName({ name, database }: Pick<SourceSubscription, 'name' | 'database'>): string {
@@ -86,7 +86,7 @@ const PROGRESS_SQL = `SELECT subname AS name, (SELECT remote_lsn FROM pg_replica
   FROM pg_subscription s WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1`;
 
 /** The progress of a database's subscriptions, for `restoreSubscriptionProgress`. */
-export type SubscriptionProgress = readonly QueryRow[];
+export type SubscriptionProgress = readonly QueryRow<'name' | 'tables'>[];
 
 /** Returns nothing unless the role is a superuser, because pg_dump omits subscriptions for other roles. */
 export async function readSubscriptionProgress(source: Endpoint, signal?: AbortSignal): Promise<SubscriptionProgress> {
@@ -111,25 +111,23 @@ export async function restoreSubscriptionProgress(
   const detached: string[] = [];
   for (const progress of after) {
     const { name, lsn, tables } = progress;
-    const subscription = `FROM pg_subscription s, pg_database d WHERE d.oid = subdbid AND datname = current_database() AND subname = ${pg.escapeLiteral(name!)}`;
-    const states = (JSON.parse(tables!) as { readonly state: string }[]).map(({ state }) => state);
+    const subscription = `FROM pg_subscription s, pg_database d WHERE d.oid = subdbid AND datname = current_database() AND subname = ${pg.escapeLiteral(name)}`;
+    const states = (JSON.parse(tables) as { readonly state: string }[]).map(({ state }) => state);
     const canContinue =
       before.some(earlier => JSON.stringify(earlier) === JSON.stringify(progress)) &&
       states.every(state => state === 'r' || state === 'i');
     const restoreStatements = [
       `INSERT INTO pg_subscription_rel (srsubid, srrelid, srsubstate, srsublsn) SELECT (SELECT s.oid ${subscription}), name::regclass, state::"char", lsn
-        FROM json_to_recordset(${pg.escapeLiteral(tables!)}) AS t (name text, state text, lsn pg_lsn)`,
+        FROM json_to_recordset(${pg.escapeLiteral(tables)}) AS t (name text, state text, lsn pg_lsn)`,
       ...(lsn
         ? [`SELECT pg_replication_origin_advance('pg_' || s.oid, ${pg.escapeLiteral(lsn)}) ${subscription}`]
         : []),
     ];
     await runStatements(target, [
       'SET session_replication_role = replica',
-      ...(canContinue
-        ? restoreStatements
-        : [`ALTER SUBSCRIPTION ${pg.escapeIdentifier(name!)} SET (slot_name = NONE)`]),
+      ...(canContinue ? restoreStatements : [`ALTER SUBSCRIPTION ${pg.escapeIdentifier(name)} SET (slot_name = NONE)`]),
     ]);
-    if (!canContinue) detached.push(formatSubscriptionName({ name: name!, database: target.database! }));
+    if (!canContinue) detached.push(formatSubscriptionName({ name, database: target.database! }));
   }
   return detached;
 }

@@ -12,7 +12,7 @@ import {
 } from '@understudy/core/import';
 import { pollUntil } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
-import { type Endpoint, withConnection } from '../client/connection.ts';
+import { type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { shutDownPostmaster } from '../datadir/import-streaming.ts';
 import {
@@ -59,9 +59,10 @@ export async function readUndumpedState(server: Endpoint, signal: AbortSignal): 
   const databases = new Map<string, readonly string[]>();
   for (const database of await queryColumn(server, DATABASES_SQL)) {
     const endpoint = { ...server, database, protocol: 'sql' } as const;
-    const [pending, owners] = await withConnection(endpoint, { timeoutMs: READ_TIMEOUT_MS, signal }, connection =>
-      connection.query(`${sql}; ${EXTENSION_OWNERS_SQL}`),
-    ).catch(async error => ((await findLoginRefusal(endpoint)) === null ? Promise.reject(error) : []));
+    const listSql = `${sql}; ${EXTENSION_OWNERS_SQL}`;
+    const [pending, owners] = await queryOnce(endpoint, { timeoutMs: READ_TIMEOUT_MS, signal }, listSql).catch(
+      async error => ((await findLoginRefusal(endpoint)) === null ? Promise.reject(error) : []),
+    );
     if (pending?.length)
       throw new Error(`${problem} ${formatNameList(pending.flatMap(Object.values))} (database ${database}). ${advice}`);
     if (owners) databases.set(database, owners.flatMap(Object.values));
@@ -154,8 +155,8 @@ async function addNewRoles({ original, scratch, signal }: Rehearsal): Promise<vo
   const sql = `SELECT rolname, format('SELECT binary_upgrade_set_next_pg_authid_oid(%s); CREATE ROLE %I', oid, rolname)
     FROM pg_roles WHERE oid >= 16384`;
   const known = new Set(await queryColumn(scratch, 'SELECT rolname FROM pg_roles', signal));
-  const added = (await runStatements(original, [sql], signal)).filter(({ rolname }) => !known.has(rolname!));
-  for (const { format } of added) await runStatements(scratch, [format!], signal);
+  for (const { rolname, format } of await runStatements<'rolname' | 'format'>(original, [sql], signal))
+    if (!known.has(rolname)) await runStatements(scratch, [format], signal);
 }
 
 /** Clients go on working, so only the objects that were the same before and after the dump are compared. */

@@ -172,12 +172,13 @@ const libraryDirectories = new Map<string, string>();
 
 async function findLibraryDirectory(installation: Installation): Promise<string> {
   const { postgres } = installation.provider;
-  if (!libraryDirectories.has(postgres)) {
-    const answer = (await askTemporaryCluster(installation, {}, [[LIBRARY_DIRECTORY_QUESTION]]))[0]![0]!;
-    if (answer.error !== undefined) throw new PostgresError('binaries-unusable', answer.error);
-    libraryDirectories.set(postgres, answer.value ?? '');
-  }
-  return libraryDirectories.get(postgres)!;
+  const known = libraryDirectories.get(postgres);
+  if (known !== undefined) return known;
+  const answer = (await askTemporaryCluster(installation, {}, [[LIBRARY_DIRECTORY_QUESTION]]))[0]![0]!;
+  if (answer.error !== undefined) throw new PostgresError('binaries-unusable', answer.error);
+  const directory = answer.value ?? '';
+  libraryDirectories.set(postgres, directory);
+  return directory;
 }
 
 async function findRejectedSettings(

@@ -5,10 +5,17 @@ import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import type { DatabaseContents, ServerContents } from '@understudy/core/import';
 import { readlink } from '@understudy/os/fs';
-import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import {
+  type Connection,
+  type Endpoint,
+  getFirstRow,
+  type QueryRow,
+  queryOnce,
+  withConnection,
+} from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { REFUSE_VIEWS_SQL, UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';
-import { buildDatabasesQuery, COLLATIONS_SQL, toUsedCollations } from '../instance/collations.ts';
+import { COLLATIONS_SQL, listDatabases, toUsedCollations } from '../instance/collations.ts';
 import { readServerWideSettings } from './server-settings.ts';
 
 const TIMEOUT_MS = 300_000;
@@ -32,6 +39,7 @@ export const SYSTEM_DATABASES: readonly string[] = [
 export const AUTOMATIC_COLUMN_OPTIONS_SQL = `SELECT DISTINCT option_name AS name FROM pg_attribute, pg_options_to_table(attoptions)
   WHERE starts_with(option_name, 'pg_')`;
 
+type ObjectColumn = 'name' | 'path' | 'template' | 'options';
 const OBJECTS_SQL = `SELECT extname AS name FROM pg_extension ORDER BY 1;
   SELECT probin AS path, bool_and(objid IS NOT NULL) AS extension FROM pg_proc p JOIN pg_language l ON l.oid = prolang AND lanname = 'c'
     LEFT JOIN pg_depend ON classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' WHERE p.oid >= 16384 GROUP BY 1 ORDER BY 1;
@@ -67,7 +75,7 @@ export interface ContentsInspectionOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-const names = (rows: readonly QueryRow[] = []): readonly string[] => rows.map(({ name }) => name!);
+const names = (rows: readonly QueryRow<'name'>[] = []): readonly string[] => rows.map(({ name }) => name);
 
 /**
  * Inspects the server and all its databases, and changes nothing. A database that rejects the role is reported as
@@ -78,20 +86,21 @@ export async function inspectServerContents(
   { searchesForLz4, signal }: ContentsInspectionOptions,
 ): Promise<ServerContents> {
   const endpoint: Endpoint = { ...server, protocol: 'sql' };
-  const query = (sql: string): ReturnType<Connection['query']> =>
-    withConnection(endpoint, { timeoutMs: TIMEOUT_MS, ...(signal && { signal }) }, connection => connection.query(sql));
-  const [[facts = {}] = [], scopedSettings = [], slots] = await query(SERVER_SQL);
+  const limits = { timeoutMs: TIMEOUT_MS, ...(signal && { signal }) };
+  const query = (sql: string) => queryOnce<'name' | 'value'>(endpoint, limits, sql);
+  const [factRows, scopedSettings = [], slots] = await query(SERVER_SQL);
+  const facts = getFirstRow(factRows);
   const settings = await readServerWideSettings(endpoint);
   const options = { searchesForLz4: searchesForLz4 && facts['lz4'] === 't', signal };
   const databases: DatabaseContents[] = [];
-  for (const row of (await query(buildDatabasesQuery(Number(facts['major']))))[0] ?? [])
-    if (!SYSTEM_DATABASES.includes(row['name']!))
-      databases.push(await inspectDatabase({ ...endpoint, database: row['name']! }, row, options));
+  for (const row of await withConnection(endpoint, limits, each => listDatabases(each, Number(facts['major']))))
+    if (!SYSTEM_DATABASES.includes(row.name))
+      databases.push(await inspectDatabase({ ...endpoint, database: row.name }, row, options));
   const dataDirectory = /^(\/|127\.|localhost$|::1$)/.test(server.host) ? settings['data_directory']?.value : undefined;
   return {
     isSuperuser: facts['super'] === 'on',
     settings,
-    scopedSettings: scopedSettings.map(({ name, value }) => ({ name: name!, value: value! })),
+    scopedSettings,
     databases,
     md5Roles: facts['passwords'] === 't' ? names((await query(MD5_ROLES_SQL))[0]) : [],
     logicalSlots: names(slots),
@@ -101,7 +110,7 @@ export async function inspectServerContents(
 
 async function inspectDatabase(
   endpoint: Endpoint,
-  defaultCollation: QueryRow,
+  defaultCollation: QueryRow<'name'>,
   { searchesForLz4, signal }: ContentsInspectionOptions,
 ): Promise<DatabaseContents> {
   let isConnected = false;
@@ -111,10 +120,10 @@ async function inspectDatabase(
   const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], columnOptions] =
     await withConnection(endpoint, options, async connection => {
       isConnected = true;
-      const results = await connection.query(`${COLLATIONS_SQL}; ${OBJECTS_SQL}`);
+      const results = await connection.query<ObjectColumn>(`${COLLATIONS_SQL}; ${OBJECTS_SQL}`);
       if (searchesForLz4 && results[4]?.length === 0) search = await searchForLz4(connection);
       return results;
-    }).catch((error: unknown): readonly (readonly QueryRow[])[] => {
+    }).catch((error: unknown) => {
       const isRejected =
         error instanceof PostgresError && ['authentication-failed', 'query-failed'].includes(error.code);
       if (isConnected || !isRejected) throw error;
@@ -122,19 +131,15 @@ async function inspectDatabase(
       return [];
     });
   return {
-    name: endpoint.database!,
+    name: defaultCollation.name,
     connectionError,
     libcLocales: [defaultCollation, ...used.filter(({ provider }) => provider === 'c')].flatMap(
       ({ collate, ctype }) => [collate!, ctype!],
     ),
     collations: toUsedCollations(defaultCollation, used),
     extensions: names(extensions),
-    libraries: libraries.map(({ path, extension }) => ({ path: path!, belongsToExtension: extension === 't' })),
-    dictionaries: dictionaries.map(row => ({
-      name: row['name']!,
-      template: row['template']!,
-      options: row['options']!,
-    })),
+    libraries: libraries.map(({ path, extension }) => ({ path, belongsToExtension: extension === 't' })),
+    dictionaries,
     lz4Objects: [...names(lz4Columns), ...search.found],
     unsearchedTables: search.unreadable,
     automaticColumnOptions: names(columnOptions),
@@ -149,10 +154,10 @@ interface Lz4Search {
 /** Stops at the first table with such a value. pg_column_compression reads no TOAST table and decompresses nothing. */
 async function searchForLz4(connection: Connection): Promise<Lz4Search> {
   await connection.query(REFUSE_VIEWS_SQL);
-  const [tables = []] = await connection.query(COMPRESSIBLE_TABLES_SQL);
+  const [tables = []] = await connection.query<'name'>(COMPRESSIBLE_TABLES_SQL);
   for (const { name, condition } of tables.filter(({ readable }) => readable === 't')) {
     const [rows = []] = await connection.query(`SELECT 1 FROM ONLY ${name} WHERE ${condition} LIMIT 1`);
-    if (rows.length > 0) return { found: [name!], unreadable: [] };
+    if (rows.length > 0) return { found: [name], unreadable: [] };
   }
   return {
     found: [],

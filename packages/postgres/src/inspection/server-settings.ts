@@ -1,7 +1,7 @@
 // Reads the server-wide settings of a server that is to be copied, wherever they were made.
 
 import type { ServerSetting, ServerWideSettings } from '@understudy/core/import';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 import { parsePostmasterOptions } from '../config/command-line.ts';
 
 const TIMEOUT_MS = 30_000;
@@ -26,20 +26,20 @@ const IGNORED_SETTINGS = new Set(['application_name', 'client_encoding', 'max_st
  */
 export async function readServerWideSettings(endpoint: Endpoint): Promise<ServerWideSettings> {
   const options = { timeoutMs: TIMEOUT_MS };
-  const [rows = []] = await withConnection({ ...endpoint, keepsSessionDefaults: true }, options, connection =>
-    connection.query('SELECT name, setting, boot_val, source FROM pg_catalog.pg_settings'),
-  );
+  const sql = 'SELECT name, setting, boot_val, source FROM pg_catalog.pg_settings';
+  const [rows = []] = await queryOnce<'name' | 'source'>({ ...endpoint, keepsSessionDefaults: true }, options, sql);
   const configured = await withConnection(endpoint, options, readConfiguredValues);
   const settings = new Map<string, ServerSetting>();
   for (const [name, value] of configured ?? [])
     if (name.includes('.')) settings.set(name, { value, source: 'configured' });
   for (const row of rows) {
-    const name = row['name']!.toLowerCase();
-    const source = SOURCES[row['source']!];
+    const name = row.name.toLowerCase();
+    const source = SOURCES[row.source];
+    const value = configured?.get(name);
     if (IGNORED_SETTINGS.has(name)) continue;
     if (source !== undefined || configured === null)
       settings.set(name, { value: row['setting'] ?? '', source: source ?? 'hidden' });
-    else if (configured.has(name)) settings.set(name, { value: configured.get(name)!, source: 'configured' });
+    else if (value !== undefined) settings.set(name, { value, source: 'configured' });
     else settings.set(name, { value: row['boot_val'] ?? '', source: 'default' });
   }
   return Object.fromEntries(settings);
@@ -49,10 +49,10 @@ export async function readServerWideSettings(endpoint: Endpoint): Promise<Server
 async function readConfiguredValues(connection: Connection): Promise<ReadonlyMap<string, string> | null> {
   const [role] = await connection.query("SELECT pg_catalog.current_setting('is_superuser') AS super");
   if (role?.[0]?.['super'] !== 'on') return null;
-  const [options, files = []] = await connection.query(
+  const [options, files = []] = await connection.query<'name'>(
     `SELECT pg_catalog.pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
     SELECT pg_catalog.lower(name) AS name, setting FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
   );
-  const inFiles = files.map(({ name, setting }) => [name!, setting ?? ''] as const);
+  const inFiles = files.map(({ name, setting }) => [name, setting ?? ''] as const);
   return new Map([...inFiles, ...parsePostmasterOptions(options?.[0]?.['text'] ?? '')]);
 }

@@ -1,7 +1,7 @@
 // Reads into a server's page cache the parts of the data that another server has in its shared buffers. Replicas are
 // physical copies, so files and offsets agree. Unlike pg_prewarm, this needs no extension in the users' databases.
 
-import { type ConnectionOptions, type Endpoint, withConnection } from '../client/connection.ts';
+import { type ConnectionOptions, type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 
 const RANGE_BYTES = 256 * 1024;
@@ -31,8 +31,7 @@ export async function warmCache(
   maxBytes: number,
   options: ConnectionOptions,
 ): Promise<number> {
-  const query = (endpoint: Endpoint, sql: string) =>
-    withConnection(inAgentDatabase(endpoint), options, connection => connection.query(sql));
+  const query = (endpoint: Endpoint, sql: string) => queryOnce(inAgentDatabase(endpoint), options, sql);
   const listRanges = listRangesSql(Math.floor(maxBytes / RANGE_BYTES));
   // Several replicas may start together, and the commit must not wait for them.
   const install = `SET synchronous_commit = local; SELECT pg_advisory_xact_lock(hashtext('pg_buffercache'));
@@ -42,11 +41,11 @@ export async function warmCache(
     let bytes = 0;
     for (let i = 0; i < ranges.length; i += RANGES_PER_QUERY) {
       const values = ranges.slice(i, i + RANGES_PER_QUERY).map(({ path, start }) => `('${path}', ${start})`);
-      const [rows] = await connection.query(
+      const row = await connection.queryRow(
         `SELECT sum(length(pg_read_binary_file(path, start, ${RANGE_BYTES}, true))) AS bytes
          FROM (VALUES ${values.join()}) AS ranges (path, start)`,
       );
-      bytes += Number(rows![0]!['bytes']);
+      bytes += Number(row['bytes']);
     }
     return bytes;
   });

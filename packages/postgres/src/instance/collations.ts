@@ -3,7 +3,7 @@
 
 import { type CollationLibrary, type CollationVersions } from '@understudy/core/cluster';
 import type { UsedCollation } from '@understudy/core/import';
-import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, type QueryRow, queryOnce, withConnection } from '../client/connection.ts';
 
 /** The most collations, and the most indexes of each, that a message names. */
 const MAX_NAMES = 10;
@@ -21,7 +21,7 @@ const LIBC_VERSION_SQL = `CASE WHEN datcollate !~* '^(C|POSIX|C[.].*)$' THEN (SE
   FROM (SELECT oid FROM pg_collation WHERE collprovider = 'c' AND collversion IS NOT NULL LIMIT 1) c) END`;
 
 /** The names of the locale columns differ between major versions, so the queries read them from JSON. */
-export const buildDatabasesQuery = (
+const buildDatabasesQuery = (
   major: number,
 ): string => `SELECT d.oid, datname AS name, datallowconn AS is_open, datistemplate AS is_template,
     datcollate AS collate, datctype AS ctype,
@@ -61,27 +61,26 @@ export const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
 export async function readCollationVersions(connection: Connection, major: number): Promise<CollationVersions> {
   const versionOf = (condition: string): string => `(SELECT coalesce(pg_collation_actual_version(oid), 'none')
     FROM (SELECT oid FROM pg_collation WHERE collversion IS NOT NULL AND ${condition} LIMIT 1) c)`;
-  const [rows] = await connection.query(`SELECT ${versionOf("collname = 'sv-x-icu'")} AS icu,
+  const { libc, icu } = await connection.queryRow(`SELECT ${versionOf("collname = 'sv-x-icu'")} AS icu,
     coalesce(${versionOf("collprovider = 'c'")}, (SELECT coalesce(actual, 'none') FROM (${buildDatabasesQuery(major)}) d
       WHERE provider = 'c' AND recorded IS NOT NULL LIMIT 1)) AS libc`);
-  const { libc, icu } = rows![0]!;
   return { ...(libc && { libc }), ...(icu && { icu }) };
 }
 
-export const listDatabases = async (connection: Connection, major: number): Promise<readonly QueryRow[]> =>
-  (await connection.query(buildDatabasesQuery(major)))[0] ?? [];
+export const listDatabases = async (connection: Connection, major: number): Promise<readonly QueryRow<'name'>[]> =>
+  await connection.queryRows(buildDatabasesQuery(major));
 
 /**
- * Combines a row of {@link buildDatabasesQuery} with that database's rows of {@link COLLATIONS_SQL}. Leaves out the
+ * Combines a row of {@link listDatabases} with that database's rows of {@link COLLATIONS_SQL}. Leaves out the
  * built-in provider, which sorts alike everywhere.
  */
-export function toUsedCollations(database: QueryRow, used: readonly QueryRow[]): readonly DatabaseCollation[] {
+export function toUsedCollations(database: QueryRow<'name'>, used: readonly QueryRow[]): readonly DatabaseCollation[] {
   const dependents = used.find(({ provider }) => provider === 'd')?.['dependents'] ?? null;
   const rows: readonly QueryRow[] = [{ ...database, name: null, dependents }, ...used];
   return rows
     .filter(({ provider }) => provider === 'c' || provider === 'i')
     .map(row => ({
-      database: database['name']!,
+      database: database.name,
       name: row['name'] ?? null,
       provider: row['provider'] === 'c' ? 'libc' : 'icu',
       locale: row['locale']!,
@@ -97,16 +96,12 @@ export function toUsedCollations(database: QueryRow, used: readonly QueryRow[]):
  */
 export async function inspectCollations(
   endpoint: Endpoint,
-  database: QueryRow,
+  database: QueryRow<'name'>,
   connects: boolean,
 ): Promise<readonly DatabaseCollation[]> {
-  const [, used = []] = connects
-    ? await withConnection(
-        { ...endpoint, database: database['name']! },
-        { timeoutMs: INSPECTION_TIMEOUT_MS },
-        connection => connection.query(`SET jit = off; ${COLLATIONS_SQL}`),
-      )
-    : [];
+  const target = { ...endpoint, database: database.name };
+  const sql = `SET jit = off; ${COLLATIONS_SQL}`;
+  const [, used = []] = connects ? await queryOnce(target, { timeoutMs: INSPECTION_TIMEOUT_MS }, sql) : [];
   return toUsedCollations(database, used).filter(each => each.actualVersion ?? each.recordedVersion);
 }
 

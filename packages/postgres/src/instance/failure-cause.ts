@@ -91,7 +91,8 @@ export function findDataFault(log: string): string | null {
   const entries = parseEntries(log);
   if (entries.some(({ text }) => SYSTEM_ERROR.test(text))) return null;
   const faults = entries.filter(({ level, text }, i) => {
-    const detail = entries[i + 1]?.level === 'DETAIL' ? entries[i + 1]!.text : '';
+    const next = entries[i + 1];
+    const detail = next?.level === 'DETAIL' ? next.text : '';
     return /FATAL|PANIC/.test(level) && DATA_FAULTS.some(pattern => pattern.test(`${text} ${detail}`));
   });
   return formatEntries(faults.slice(-1)).slice(0, MAX_LENGTH) || null;

@@ -17,7 +17,7 @@ import {
   trySignal,
   waitWhileProgressing,
 } from '@understudy/os';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../client/connection-cache.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
@@ -243,9 +243,7 @@ export class PostgresServer {
         if (this.#postmaster !== postmaster) throw await this.describeStartFailure();
         const file = await readPostmasterPidFile(dataDirectory);
         if (file?.pid !== postmaster.pid || file.status !== 'ready') return null;
-        return await withConnection(this.endpoint, { timeoutMs: connectTimeoutMs }, connection =>
-          connection.query('SELECT 1'),
-        ).then(
+        return await queryOnce(this.endpoint, { timeoutMs: connectTimeoutMs }, 'SELECT 1').then(
           () => true,
           () => {
             connectTimeoutMs = Math.min(connectTimeoutMs * 2, MAX_CONNECT_TIMEOUT_MS);
@@ -282,9 +280,7 @@ export class PostgresServer {
    * the replica is promoted. isUnqueryableReplica returns true during that time.
    */
   async probeLogin(timeoutMs: number): Promise<void> {
-    const didRespond = await withConnection(this.endpoint, { timeoutMs }, connection =>
-      connection.query('SELECT 1'),
-    ).then(
+    const didRespond = await queryOnce(this.endpoint, { timeoutMs }, 'SELECT 1').then(
       () => true,
       // A rejected login still shows that logins do not hang.
       (error: unknown) =>

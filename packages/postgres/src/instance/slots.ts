@@ -2,7 +2,7 @@
 
 import { once } from 'node:events';
 import { formatLsn, type HandedOverSlot, type Lsn, parseLsn, type ReplicationSlot } from '@understudy/core/cluster';
-import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, type QueryRow, queryOnce, withConnection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import { readFormerPrimarySlots } from '../formats/slot-files.ts';
@@ -167,16 +167,14 @@ export async function advanceLogicalSlots(
   slots: readonly HandedOverSlot[],
   timeoutMs: number,
 ): Promise<void> {
-  const [rows = []] = await withConnection(endpoint, { timeoutMs }, connection =>
-    connection.query('SELECT slot_name, database FROM pg_catalog.pg_replication_slots'),
-  );
+  const sql = 'SELECT slot_name, database FROM pg_catalog.pg_replication_slots';
+  const [rows = []] = await queryOnce(endpoint, { timeoutMs }, sql);
   await Promise.all(
     slots.map(async ({ name, confirmedLsn }) => {
       const database = rows.find(row => row['slot_name'] === name)?.['database'];
       if (database == null) return;
-      await withConnection({ ...endpoint, database }, { timeoutMs }, connection =>
-        connection.query(`SELECT pg_catalog.pg_replication_slot_advance(${quoteSlotName(name)}, '${confirmedLsn}')`),
-      );
+      const command = `SELECT pg_catalog.pg_replication_slot_advance(${quoteSlotName(name)}, '${confirmedLsn}')`;
+      await queryOnce({ ...endpoint, database }, { timeoutMs }, command);
     }),
   );
 }

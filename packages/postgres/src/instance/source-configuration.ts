@@ -30,10 +30,10 @@ const HBA_SQL =
 /** `streaming` has the replication login, which sees only some settings. Throws connection errors. */
 export async function readSourceConfiguration(spec: ServerSpec, streaming: Endpoint): Promise<SourceConfiguration> {
   const complete = await withConnection(preferSuperuser(streaming, spec.credentials), OPTIONS, async connection => {
-    const [role] = await connection.query('SHOW is_superuser');
-    if (role![0]!['is_superuser'] !== 'on') return null;
-    const [file] = await connection.query(HBA_SQL);
-    const hba = Buffer.from(file![0]!['hba']!, 'hex').toString();
+    const role = await connection.queryRow('SHOW is_superuser');
+    if (role['is_superuser'] !== 'on') return null;
+    const file = await connection.queryRow<'hba'>(HBA_SQL);
+    const hba = Buffer.from(file.hba, 'hex').toString();
     return { hba, settings: await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL) };
   });
   const settings =

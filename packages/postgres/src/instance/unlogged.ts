@@ -3,7 +3,7 @@
 
 import { isMaintainedOnEveryMember } from '@understudy/core/failover';
 import { succeeds } from '@understudy/os';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 
 /**
  * The maximum size of the unlogged relations to preserve, for all databases together. Preserved data goes through the
@@ -60,18 +60,12 @@ export function formatRelationNames(relations: readonly UnloggedRelation[]): str
 export async function listUnloggedRelations(
   endpoint: Endpoint,
 ): Promise<{ readonly preserved: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
-  const runQuery = async (target: Endpoint, sql: string): ReturnType<Connection['query']> =>
-    await withConnection(target, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql));
+  const runQuery = (target: Endpoint, sql: string) => queryOnce<'name'>(target, { timeoutMs: QUERY_TIMEOUT_MS }, sql);
   const relations: (UnloggedRelation & { readonly bytes: number })[] = [];
   for (const { name: database } of (await runQuery(endpoint, CONNECTABLE_DATABASES_SQL))[0] ?? []) {
-    const rows = (await runQuery({ ...endpoint, database: database! }, UNLOGGED_RELATIONS_SQL))[0] ?? [];
+    const [rows = []] = await runQuery({ ...endpoint, database }, UNLOGGED_RELATIONS_SQL);
     for (const { name, kind, bytes } of rows)
-      relations.push({
-        database: database!,
-        name: name!,
-        kind: kind === 'S' ? 'SEQUENCE' : 'TABLE',
-        bytes: Number(bytes),
-      });
+      relations.push({ database, name, kind: kind === 'S' ? 'SEQUENCE' : 'TABLE', bytes: Number(bytes) });
   }
   let totalBytes = 0;
   const sorted = relations

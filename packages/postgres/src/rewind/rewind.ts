@@ -96,8 +96,8 @@ export async function rewindServer(
     tls: memberTlsFiles(spec.settings),
   };
   const connection = await openConnection(endpoint, connectionOptions(CONNECT_TIMEOUT_MS));
-  const query: SourceQueryRunner = async text =>
-    (await connection.runWithTimeout(connectionOptions(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
+  const query: SourceQueryRunner = text =>
+    connection.runWithTimeout(connectionOptions(QUERY_TIMEOUT_MS), () => connection.queryRows(text));
   try {
     // JIT-compiling the file listing query would take longer than all the rest.
     await query('SET jit = off');
@@ -216,7 +216,7 @@ async function applyChanges(
   const forkSegmentLsn = walSegmentStart(divergence.forkLsn, source.walSegmentBytes);
   const divergedWalFiles = [...(await listRewindTargetFiles(directory, ['pg_wal'])).keys()].filter(path => {
     // The part before the first dot also matches a segment's status file and a backup history file.
-    const segment = parseWalSegmentName(basename(path).split('.')[0]!, source.walSegmentBytes);
+    const segment = parseWalSegmentName(basename(path).replace(/\..*/s, ''), source.walSegmentBytes);
     return path.includes('.history') || (segment !== null && segment.startLsn >= forkSegmentLsn);
   });
   const bytes = await applyRewindPlan(

@@ -3,13 +3,13 @@
 import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import { isContainedPath } from '@understudy/os';
 import pg from 'pg';
-import type { QueryRow } from '../client/connection.ts';
+import { type Connection, getFirstRow } from '../client/connection.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';
 import { rewindImpossibleError } from './changes.ts';
 import type { BlockAndSegmentSizes, FileListing, FileRange } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
-export type SourceQueryRunner = (text: string) => Promise<readonly QueryRow[]>;
+export type SourceQueryRunner = Connection['queryRows'];
 
 /** The primary that a server is rewound to. */
 export interface RewindSource extends BlockAndSegmentSizes {
@@ -38,33 +38,33 @@ export async function inspectRewindSource(query: SourceQueryRunner): Promise<Rew
   );
   if (controlData['is_standby'] !== 'f') throw rewindImpossibleError('the source is not a primary');
   if (controlData['images'] !== 'on') throw rewindImpossibleError('the source runs without full_page_writes');
-  const [system = {}] = await query('IDENTIFY_SYSTEM');
+  const system = getFirstRow(await query<'systemid'>('IDENTIFY_SYSTEM'));
   const timeline = Number(system['timeline']);
   const [historyFile] = timeline === 1 ? [] : await query(`TIMELINE_HISTORY ${timeline}`);
   const blockBytes = Number(controlData['database_block_size']);
   return {
-    systemId: system['systemid']!,
+    systemId: system.systemid,
     timeline,
     history: parseTimelineHistory(historyFile?.['content'] ?? ''),
     blockBytes,
     relationSegmentBytes: blockBytes * Number(controlData['blocks_per_segment']),
     walSegmentBytes: Number(controlData['bytes_per_wal_segment']),
     hasChecksums: controlData['checksums'] === 'on',
-    tablespaces: (await query(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid!).sort(),
+    tablespaces: (await query<'oid'>(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid).sort(),
     tablespaceVersionDirectory: `PG_${Number(controlData['major'])}_${Number(controlData['catalog_version_no'])}`,
   };
 }
 
 /** Recursively lists these folders of the source's data directory, following links. Throws `rewind-impossible`. */
 export async function listSourceFiles(query: SourceQueryRunner, folders: readonly string[]): Promise<FileListing> {
-  const rows = await query(`WITH RECURSIVE found (path, size, isdir) AS (
+  const rows = await query<'path'>(`WITH RECURSIVE found (path, size, isdir) AS (
       SELECT unnest(ARRAY[${folders.map(pg.escapeLiteral).join()}]), 0::bigint, true
     UNION ALL
       SELECT parent.path || '/' || name, child.size, child.isdir
         FROM (SELECT path FROM found WHERE isdir OFFSET 0) parent, pg_ls_dir(parent.path, true, false) name, pg_stat_file(parent.path || '/' || name, true) child
     ) SELECT path, CASE WHEN NOT isdir THEN size END AS size FROM found WHERE isdir IS NOT NULL`);
   return new Map(
-    rows.map(({ path, size }) => [requireRequestedPath(path!, folders), size === null ? null : Number(size)]),
+    rows.map(({ path, size }) => [requireRequestedPath(path, folders), size === null ? null : Number(size)]),
   );
 }
 
@@ -95,8 +95,7 @@ export async function readSourceFileRanges(
 export async function readSourceWalPositions(
   query: SourceQueryRunner,
 ): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
-  const [row = {}] = await query(
-    'SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()',
-  );
-  return { flushLsn: parseLsn(row['flushed']!), lastCheckpointLsn: parseLsn(row['checkpoint_lsn']!) };
+  const sql = 'SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()';
+  const row = getFirstRow(await query<'flushed' | 'checkpoint_lsn'>(sql));
+  return { flushLsn: parseLsn(row.flushed), lastCheckpointLsn: parseLsn(row.checkpoint_lsn) };
 }

@@ -70,14 +70,14 @@ interface FileChunk {
  * the file during the rewind, WAL replay does the same on the target later.
  */
 async function writeChunks(target: RewindTarget, path: string, chunks: readonly FileChunk[]): Promise<void> {
-  if (chunks.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
+  const contents = chunks.flatMap(({ offset, content }) => (content === null ? [] : { offset, content }));
+  if (contents.length < chunks.length) return await rm(join(target.directory, path), { force: true });
   await withFile(target, path, file =>
-    forEachConcurrently(chunks, async ({ offset, content }) => {
+    forEachConcurrently(contents, async ({ offset, content }) => {
       // A nearly full disk may cause a short write.
-      for (let writtenBytes = 0; writtenBytes < content!.length; )
-        writtenBytes += (
-          await file.write(content!, writtenBytes, content!.length - writtenBytes, offset + writtenBytes)
-        ).bytesWritten;
+      for (let writtenBytes = 0; writtenBytes < content.length; )
+        writtenBytes += (await file.write(content, writtenBytes, content.length - writtenBytes, offset + writtenBytes))
+          .bytesWritten;
     }),
   );
 }

@@ -27,8 +27,8 @@ function parseDatabase(argument: string): string | null {
   const word = argument.replace(/^-reuse-previous=on\s+/, '').replace(/\s*;$/, '');
   if (word === '' || word === '-') return null;
   const name = /^"((?:[^"]|"")+)"$/.exec(word)?.[1]?.replaceAll('""', '"') ?? /^[^\s"'\\]+$/.exec(word)?.[0] ?? '';
-  const conninfo = /^dbname=(?:'((?:[^'\\]|\\.)+)'|([^\s'\\]+))$/.exec(name);
-  if (conninfo) return (conninfo[1] ?? conninfo[2]!).replaceAll(/\\(.)/g, '$1');
+  const [, quoted, dbname = quoted] = /^dbname=(?:'((?:[^'\\]|\\.)+)'|([^\s'\\]+))$/.exec(name) ?? [];
+  if (dbname !== undefined) return dbname.replaceAll(/\\(.)/g, '$1');
   if (name === '' || /=|:\/\//.test(name))
     throw new ScriptError('\\connect takes only the name of a database in the built-in client');
   return name;

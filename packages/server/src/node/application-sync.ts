@@ -3,7 +3,7 @@
 
 import { backoffMs, type UnsavedEvent } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
-import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type Endpoint, queryOnce, withConnection } from '@understudy/postgres/client';
 import { createScramVerifier, passwordMatchesVerifier } from '@understudy/postgres/instance';
 import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
@@ -101,9 +101,8 @@ async function createExtensions(
   // Each member must show that it has the extension's files.
   const { primary, members } = facade.status();
   if (primary !== member || members.some(({ state }) => state !== 'running')) return false;
-  const [rows = []] = await withConnection({ ...endpoint(), database }, { timeoutMs: QUERY_TIMEOUT_MS }, connection =>
-    connection.query('SELECT extname FROM pg_catalog.pg_extension'),
-  );
+  const sql = 'SELECT extname FROM pg_catalog.pg_extension';
+  const [rows = []] = await queryOnce({ ...endpoint(), database }, { timeoutMs: QUERY_TIMEOUT_MS }, sql);
   for (const name of extensions)
     if (!rows.some(({ extname }) => extname === name))
       await facade.extensions.add({ name, database, dryRun: false }, EXTENSION_TIMEOUT_MS);

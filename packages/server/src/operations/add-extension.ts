@@ -11,7 +11,7 @@ import {
   withPreloadedLibrary,
 } from '@understudy/core/cluster';
 import { listPreloadedLibraries } from '@understudy/core/import';
-import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type Connection, type Endpoint, getFirstRow, queryOnce, withConnection } from '@understudy/postgres/client';
 import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
@@ -127,9 +127,7 @@ class ExtensionAdder {
     const sql = `SELECT FROM pg_catalog.pg_available_extensions WHERE name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(this.#request.name)}`;
     const missing: string[] = [];
     for (const member of context.status.members) {
-      const [rows] = await withConnection(urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, c =>
-        c.query(sql),
-      );
+      const [rows] = await queryOnce(urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, sql);
       if (rows?.length === 0) missing.push(member.id);
     }
     return missing;
@@ -138,29 +136,27 @@ class ExtensionAdder {
   async #preload(): Promise<void> {
     const { context, settings, rollingRestart } = this.#deps;
     const { name, database } = this.#request;
-    const [[row] = [], required = []] = await withConnection(
-      this.#primary,
-      { timeoutMs: QUERY_TIMEOUT_MS },
-      connection =>
-        connection.query(`SELECT pg_catalog.current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_catalog.pg_file_settings
+    const sql = `SELECT pg_catalog.current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_catalog.pg_file_settings
         WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured;
         SELECT pg_catalog.unnest(requires) AS name FROM pg_catalog.pg_available_extension_versions v JOIN pg_catalog.pg_available_extensions e ON e.name OPERATOR(pg_catalog.=) v.name
-        WHERE e.name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(name)} AND version OPERATOR(pg_catalog.=) default_version`),
-    );
-    const librariesIn = (value: string | null | undefined): readonly string[] =>
-      listPreloadedLibraries([{ name: 'shared_preload_libraries', value: value ?? '' }]);
+        WHERE e.name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(name)} AND version OPERATOR(pg_catalog.=) default_version`;
+    const options = { timeoutMs: QUERY_TIMEOUT_MS };
+    const [values, required = []] = await queryOnce<'running' | 'name'>(this.#primary, options, sql);
+    const { running, configured } = getFirstRow(values);
+    const librariesIn = (value: string): readonly string[] =>
+      listPreloadedLibraries([{ name: 'shared_preload_libraries', value }]);
     const isPending = context.status.members.some(member =>
       member.pendingRestart?.includes('shared_preload_libraries'),
     );
-    if (librariesIn(row!['running']).includes(name) && !isPending) return;
+    if (librariesIn(running).includes(name) && !isPending) return;
     // A cluster that cannot restart without losing its protection must not be left with a pending setting.
     context.check({ kind: 'restart', which: { kind: 'all' } });
     // A library may refuse to load before that of an extension that it requires, as pg_stat_kcache does.
-    const added = [...required.map(each => each['name']!).filter(needsPreload), name];
+    const added = [...required.map(each => each.name).filter(needsPreload), name];
     const changes: PostgresSettings = {
       shared_preload_libraries: added.reduce(
         (value, library) => withPreloadedLibrary(librariesIn(value), library),
-        row!['configured'] ?? row!['running'] ?? '',
+        configured ?? running,
       ),
       ...(name === 'pg_cron' && { 'cron.database_name': database }),
     };

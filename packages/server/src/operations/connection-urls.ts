@@ -6,9 +6,9 @@ import {
   AGENT_DATABASE,
   deriveAgentLogin,
   type Endpoint,
+  queryOnce,
   superuserLoginWithFallbacks,
   type TlsFilePaths,
-  withConnection,
 } from '@understudy/postgres/client';
 import { passwordMatchesVerifier } from '@understudy/postgres/instance';
 import type { ConnectionUrlRole } from '../api/facade.ts';
@@ -87,7 +87,7 @@ export class ConnectionUrls {
     const primary = this.primaryEndpoint();
     if (primary === null) return true;
     const sql = `SELECT rolpassword AS secret FROM pg_catalog.pg_authid WHERE rolname = '${user}'`;
-    return await withConnection(primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql)).then(
+    return await queryOnce(primary, { timeoutMs: QUERY_TIMEOUT_MS }, sql).then(
       ([rows]) => passwordMatchesVerifier(rows?.[0]?.['secret'] ?? '', password),
       () => true,
     );

@@ -3,6 +3,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
+import { getFirstRow } from '@understudy/postgres/client';
 import pg from 'pg';
 
 const SNAPSHOT = 'understudy_snapshot';
@@ -49,7 +50,7 @@ export async function restoreSnapshot(target: SnapshotTarget): Promise<string> {
     await endSessions(client, name);
     await client.query(`DROP DATABASE IF EXISTS ${quote(name)} WITH (FORCE)`);
     await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
-    return (await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows[0]!.lsn;
+    return getFirstRow((await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows).lsn;
   });
 }
 

@@ -3,7 +3,7 @@
 // Source: "Security Considerations for Extensions" in PostgreSQL's manual.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import pg from 'pg';
 
 const TIMEOUT_MS = 30_000;
@@ -29,7 +29,7 @@ const plantedObjectsSql = (extension: string, schema: string): string => `WITH R
 /** Throws `extension-failed` if creating the extension in `schema` could run an ordinary role's code. */
 export async function assertNoPlantedObjects(endpoint: Endpoint, name: string, schema: string): Promise<void> {
   const sql = plantedObjectsSql(pg.escapeLiteral(name), pg.escapeLiteral(schema));
-  const [[row] = []] = await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, connection => connection.query(sql));
+  const [[row] = []] = await queryOnce(endpoint, { timeoutMs: TIMEOUT_MS }, sql);
   if (row !== undefined)
     throw new UnderstudyError('extension-failed', {
       name,

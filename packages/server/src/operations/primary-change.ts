@@ -11,7 +11,7 @@ import {
   type PendingOperatorRequest,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext } from './context.ts';
@@ -102,9 +102,7 @@ export class PrimaryChanger {
   async checkpointPrimary(): Promise<void> {
     const endpoint = this.#primaryEndpoint();
     if (endpoint === null || this.#context.state.paused) return;
-    await withConnection(endpoint, { timeoutMs: CHECKPOINT_TIMEOUT_MS }, c => c.query('CHECKPOINT')).catch(
-      () => undefined,
-    );
+    await queryOnce(endpoint, { timeoutMs: CHECKPOINT_TIMEOUT_MS }, 'CHECKPOINT').catch(() => undefined);
   }
 
   /**

@@ -55,7 +55,7 @@ export class ReadAdmission {
     if (member.role !== 'replica') return;
     await withConnection(this.#urls.memberEndpoint(member), { timeoutMs }, async connection => {
       do await sleep(POLL_MS);
-      while ((await connection.query(LIST_TRANSACTIONS))[0]!.length > 0);
+      while ((await connection.queryRows(LIST_TRANSACTIONS)).length > 0);
     });
   }
 

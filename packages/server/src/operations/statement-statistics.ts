@@ -2,7 +2,7 @@
 // query ID on every member (https://www.postgresql.org/docs/current/pgstatstatements.html).
 
 import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
-import { AGENT_DATABASE, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
+import { AGENT_DATABASE, type Endpoint, type QueryRow, queryOnce } from '@understudy/postgres/client';
 import pg from 'pg';
 import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
 
@@ -34,13 +34,13 @@ export async function readStatementStatistics(
     FROM ${view.name} JOIN pg_roles r ON r.oid = userid JOIN pg_database d ON d.oid = dbid
     WHERE toplevel AND rolname NOT IN (${OWN_ROLES_SQL}) AND datname <> '${AGENT_DATABASE}'`;
   const results = await Promise.allSettled(
-    running.map(member =>
-      withConnection({ ...endpointOf(member), database: view.database }, OPTIONS, c => c.query(sql)),
-    ),
+    running.map(async member => {
+      const endpoint = { ...endpointOf(member), database: view.database };
+      const [rows = []] = await queryOnce<'datname' | 'rolname'>(endpoint, OPTIONS, sql);
+      return { member, rows };
+    }),
   );
-  const answers = results.flatMap((result, i) =>
-    result.status === 'fulfilled' ? { member: running[i]!, rows: result.value[0] ?? [] } : [],
-  );
+  const answers = results.flatMap(result => (result.status === 'fulfilled' ? result.value : []));
   if (answers.length === 0)
     throw new UnderstudyError('statistics-unavailable', {
       why: ((results[0] as PromiseRejectedResult).reason as Error).message,
@@ -58,29 +58,25 @@ export async function readStatementStatistics(
  * view in its place, so unless those are superusers, the extension is also created in Understudy's own database.
  */
 async function findView(endpoint: Endpoint): Promise<{ readonly database: string; readonly name: string } | null> {
-  const [databases = []] = await withConnection(endpoint, OPTIONS, connection =>
-    connection.query(
-      `SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`,
-    ),
-  );
+  const listSql = `SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`;
+  const [databases = []] = await queryOnce<'datname'>(endpoint, OPTIONS, listSql);
   const sql = `SELECT extnamespace::regnamespace AS schema, (SELECT bool_and(rolsuper) FROM pg_roles
       WHERE oid IN (datdba, nspowner, extowner) AND rolname <> 'pg_database_owner') AS is_trusted
     FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace JOIN pg_database ON datname = current_database()
     WHERE extname = 'pg_stat_statements'`;
-  for (const database of [AGENT_DATABASE, ...databases.map(row => row['datname']!)]) {
-    const [[row] = []] = await withConnection({ ...endpoint, database }, OPTIONS, c => c.query(sql)).catch(() => []);
+  for (const database of [AGENT_DATABASE, ...databases.map(row => row.datname)]) {
+    const [[row] = []] = await queryOnce({ ...endpoint, database }, OPTIONS, sql).catch(() => []);
     if (row === undefined) continue;
     if (row['is_trusted'] === 't') return { database, name: `${row['schema']}.pg_stat_statements` };
-    await withConnection({ ...endpoint, database: AGENT_DATABASE }, OPTIONS, connection =>
-      connection.query('CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA understudy'),
-    );
+    const command = 'CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA understudy';
+    await queryOnce({ ...endpoint, database: AGENT_DATABASE }, OPTIONS, command);
     return { database: AGENT_DATABASE, name: 'understudy.pg_stat_statements' };
   }
   return null;
 }
 
 function sumOverMembers(
-  answers: readonly { readonly member: MemberStatus; readonly rows: readonly QueryRow[] }[],
+  answers: readonly { readonly member: MemberStatus; readonly rows: readonly QueryRow<'datname' | 'rolname'>[] }[],
 ): StatementStatistics[] {
   const sums = new Map<string, StatementStatistics>();
   for (const { member, rows } of answers) {
@@ -91,8 +87,8 @@ function sumOverMembers(
       const totalMs = (sum?.totalMs ?? 0) + Number(row['total_exec_time']);
       sums.set(key, {
         query: sum?.query ?? row['query'] ?? '',
-        database: row['datname']!,
-        role: row['rolname']!,
+        database: row.datname,
+        role: row.rolname,
         calls,
         totalMs,
         meanMs: calls === 0 ? 0 : totalMs / calls,

@@ -4,7 +4,7 @@
 import { appendFailoverTiming, formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
 import { findProcess, pollUntil, signalIfRunning } from '@understudy/os';
-import { withConnection } from '@understudy/postgres/client';
+import { getFirstRow, type QueryRow, queryOnce, withConnection } from '@understudy/postgres/client';
 import type {
   ClusterFacade,
   KillPrimaryOptions,
@@ -197,15 +197,18 @@ export class TestActionRunner implements TestingController {
   /** Waits until the replicas have replayed everything that is committed now. */
   async #waitForReplay(replicas: readonly MemberStatus[], timeoutMs: number): Promise<void> {
     if (replicas.length === 0) return;
-    const [row] = await this.#queryPrimary('SELECT pg_current_wal_flush_lsn() AS lsn', timeoutMs);
-    await this.#waitOnServers(replicas, hasReplayed(row!['lsn']!), 'Replay', timeoutMs);
+    const { lsn } = getFirstRow(await this.#queryPrimary<'lsn'>('SELECT pg_current_wal_flush_lsn() AS lsn', timeoutMs));
+    await this.#waitOnServers(replicas, hasReplayed(lsn), 'Replay', timeoutMs);
   }
 
-  async #queryPrimary(sql: string, timeoutMs: number): Promise<readonly Readonly<Record<string, string | null>>[]> {
+  async #queryPrimary<NotNull extends string = never>(
+    sql: string,
+    timeoutMs: number,
+  ): Promise<readonly QueryRow<NotNull>[]> {
     const primary = this.#deps.urls.primaryEndpoint();
     if (primary === null) throw failure('no primary is running');
-    const [rows = []] = await withConnection(primary, { timeoutMs }, connection => connection.query(sql)).catch(
-      (error: Error) => Promise.reject(failure(`the primary does not answer: ${error.message}`)),
+    const [rows = []] = await queryOnce<NotNull>(primary, { timeoutMs }, sql).catch((error: Error) =>
+      Promise.reject(failure(`the primary does not answer: ${error.message}`)),
     );
     return rows;
   }

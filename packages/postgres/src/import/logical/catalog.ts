@@ -10,18 +10,18 @@ const QUERY_TIMEOUT_MS = 60_000;
  * Runs statements one at a time in an ordinary session, and returns the rows of the last statement. If a signal is
  * given, there is no default timeout. Throws the same errors as withConnection.
  */
-export async function runStatements(
+export async function runStatements<NotNull extends string = never>(
   endpoint: Endpoint,
   statements: readonly string[],
   signal?: AbortSignal,
   timeoutMs: number | null = signal ? null : QUERY_TIMEOUT_MS,
-): Promise<readonly QueryRow[]> {
+): Promise<readonly QueryRow<NotNull>[]> {
   return await withConnection(
     { ...endpoint, protocol: 'sql' },
     { applicationName: 'understudy_copy', timeoutMs, ...(signal && { signal }) },
     async connection => {
-      let rows: readonly QueryRow[] = [];
-      for (const statement of statements) [rows = []] = await connection.query(statement);
+      let rows: readonly QueryRow<NotNull>[] = [];
+      for (const statement of statements) [rows = []] = await connection.query<NotNull>(statement);
       return rows;
     },
   );
@@ -36,7 +36,11 @@ export async function queryColumn(endpoint: Endpoint, sql: string, signal?: Abor
  * Runs a large catalog query whose names are only compared and shown. Those in a SQL_ASCII database need not be UTF-8,
  * and then get replacement characters.
  */
-export function describeObjects(endpoint: Endpoint, sql: string, signal: AbortSignal): Promise<readonly QueryRow[]> {
+export function describeObjects<NotNull extends string = never>(
+  endpoint: Endpoint,
+  sql: string,
+  signal: AbortSignal,
+): Promise<readonly QueryRow<NotNull>[]> {
   const encoding = "SELECT set_config('client_encoding', 'SQL_ASCII', false) WHERE getdatabaseencoding() = 'SQL_ASCII'";
   return runStatements(endpoint, ['SET jit = off', encoding, sql], signal);
 }

@@ -27,16 +27,17 @@ export async function disableEventTriggersInDump(
   postData: Buffer,
   onNote: (note: string) => void,
 ): Promise<EventTriggerStatements & { readonly script: Buffer }> {
-  const triggers = await runStatements(source, ['SET quote_all_identifiers = on', EVENT_TRIGGERS_SQL]);
+  type Column = 'prefix' | 'owner' | 'enable' | 'disable';
+  const triggers = await runStatements<Column>(source, ['SET quote_all_identifiers = on', EVENT_TRIGGERS_SQL]);
   // The script is in the database's encoding, and latin1 preserves any bytes.
   let script = postData.toString('latin1');
   const decode = (hex: string): string => Buffer.from(hex, 'hex').toString('latin1');
   for (const { name, prefix, owner, trusted, enable, function: called } of triggers) {
     const trigger = `event trigger ${name} (database ${source.database})`;
-    const parts = script.split(`\n${decode(prefix! + owner!)};\n`);
+    const parts = script.split(`\n${decode(prefix + owner)};\n`);
     if (parts.length !== 2)
       throw new PostgresError('clone-failed', `the ${trigger} changed as the copy began. Start again`);
-    script = parts.join(`\n${decode(prefix!)}DISABLE;\n`);
+    script = parts.join(`\n${decode(prefix)}DISABLE;\n`);
     if (trusted !== 't')
       onNote(
         `Warning: the ${trigger} is disabled in the copy, because the owner of ${called} could run code as a superuser through it. If you trust that role, run this as the new cluster's superuser: ${enable}`,
@@ -44,7 +45,7 @@ export async function disableEventTriggersInDump(
   }
   return {
     script: Buffer.from(script, 'latin1'),
-    enable: triggers.flatMap(({ trusted, own, enable }) => (trusted === 't' ? [own ?? '', enable!] : [])),
-    disable: triggers.map(({ disable }) => disable!),
+    enable: triggers.flatMap(({ trusted, own, enable }) => (trusted === 't' ? [own ?? '', enable] : [])),
+    disable: triggers.map(({ disable }) => disable),
   };
 }

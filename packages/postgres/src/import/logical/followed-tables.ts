@@ -5,10 +5,10 @@
 import { formatBytes, PostgresError } from '@understudy/core/cluster';
 import { classifyTableChange, formatNameList, type TableVersion } from '@understudy/core/import';
 import pg from 'pg';
-import type { Endpoint } from '../../client/connection.ts';
+import { type Endpoint, getFirstRow } from '../../client/connection.ts';
 import { REFUSE_VIEWS_SQL, UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
-import { queryColumn, runStatements, tableVersionsSql, USER_TABLES_SQL } from './catalog.ts';
+import { runStatements, tableVersionsSql, USER_TABLES_SQL } from './catalog.ts';
 
 const QUOTE_SQL = 'SET quote_all_identifiers = on';
 
@@ -54,18 +54,18 @@ export class FollowedTables {
   async inspect(signal: AbortSignal): Promise<void> {
     const { source } = this.#options;
     const versions = await this.#readVersions(signal);
-    const tables = await runStatements(source, [QUOTE_SQL, USER_TABLES_SQL]);
+    const tables = await runStatements<'name' | 'oid'>(source, [QUOTE_SQL, USER_TABLES_SQL]);
     for (const { name, oid, bytes, hidden } of tables) {
       if (hidden === 't')
         throw new PostgresError(
           'clone-failed',
           `the role cannot read all rows of ${source.database}.${name}: it needs SELECT, and BYPASSRLS where there are policies`,
         );
-      this.#followed.set(name!, { oid: oid!, bytes: Number(bytes), version: versions.get(name!)! });
+      this.#followed.set(name, { oid, bytes: Number(bytes), version: versions.get(name)! });
     }
     const names = tables
-      .filter(({ name, followed }) => followed !== 't' || !versions.has(name!))
-      .map(({ name }) => name!);
+      .filter(({ name, followed }) => followed !== 't' || !versions.has(name))
+      .map(({ name }) => name);
     this.#defer(names, 'are unlogged or have no usable primary key');
   }
 
@@ -98,17 +98,19 @@ export class FollowedTables {
   async passFailedChange(error: string): Promise<void> {
     const { target } = this.#options;
     const [, schema, relation, problem = ''] = /target relation "(.*?)\.(.*?)" (.*)/.exec(error) ?? [];
-    if (relation === undefined) return;
-    const name = `${pg.escapeIdentifier(schema!)}.${pg.escapeIdentifier(relation)}`;
+    if (schema === undefined || relation === undefined) return;
+    const name = `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(relation)}`;
     if (problem === 'does not exist') {
       await runStatements(target, [DISABLE_TRIGGERS_SQL, `CREATE TABLE ${name} ()`]);
       this.#dropStatements.unshift(`DROP TABLE ${name}`);
     } else if (problem.startsWith('is missing replicated column')) {
       const oid = `${pg.escapeLiteral(name)}::regclass`;
-      const [root] = await queryColumn(target, `SELECT coalesce(pg_partition_root(${oid}), ${oid})`);
-      const heirsSql = `WITH RECURSIVE heirs (heir) AS (SELECT ${pg.escapeLiteral(root!)}::regclass
+      const rootSql = `SELECT coalesce(pg_partition_root(${oid}), ${oid}) AS root`;
+      const { root } = getFirstRow(await runStatements<'root'>(target, [rootSql]));
+      const heirsSql = `WITH RECURSIVE heirs (heir) AS (SELECT ${pg.escapeLiteral(root)}::regclass
         UNION SELECT inhrelid::regclass FROM pg_inherits JOIN heirs ON inhparent = heir) TABLE heirs`;
-      for (const { heir } of await runStatements(target, [QUOTE_SQL, heirsSql])) this.#withPlaceholders.add(heir!);
+      for (const { heir } of await runStatements<'heir'>(target, [QUOTE_SQL, heirsSql]))
+        this.#withPlaceholders.add(heir);
       for (const [column] of problem.matchAll(/"[^"]+"/g)) {
         await runStatements(target, [DISABLE_TRIGGERS_SQL, `ALTER TABLE ${root} ADD ${column} text`]);
         this.#dropStatements.unshift(`ALTER TABLE ${root} DROP ${column}`);
@@ -134,12 +136,12 @@ export class FollowedTables {
   }
 
   async #readVersions(signal: AbortSignal): Promise<ReadonlyMap<string, ObservedVersion>> {
-    const rows = await runStatements(
+    const rows = await runStatements<'name' | 'version'>(
       this.#options.source,
       [QUOTE_SQL, 'SET jit = off', tableVersionsSql(this.#options.name)],
       signal,
     );
-    return new Map(rows.map(({ name, version }) => [name!, JSON.parse(version!) as ObservedVersion]));
+    return new Map(rows.map(({ name, version }) => [name, JSON.parse(version) as ObservedVersion]));
   }
 
   #defer(names: readonly string[], reason: string): void {

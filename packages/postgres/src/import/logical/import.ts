@@ -309,8 +309,8 @@ async function recordServerDefinitions(context: ImportContext, rolesScript: stri
   const read = async (roles: string, databases: readonly string[], signal: AbortSignal): Promise<Definitions> => {
     const definitions = new Map(parseRolesDump(roles));
     for (const name of databases) definitions.set(`database ${name}`, []);
-    for (const { name, value } of await runStatements(source, [DATABASE_SETTINGS_SQL], signal))
-      definitions.set(name!, [value!]);
+    for (const { name, value } of await runStatements<'name' | 'value'>(source, [DATABASE_SETTINGS_SQL], signal))
+      definitions.set(name, [value]);
     return definitions;
   };
   const before = await read(rolesScript, context.databases, context.signal);

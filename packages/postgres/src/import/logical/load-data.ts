@@ -29,14 +29,14 @@ export async function withSourceData(
     // A table that is truncated or rewritten after the snapshot would look empty.
     const tables = relations.filter(({ destination }) => destination !== null).map(({ name }) => `ONLY ${name}`);
     if (tables.length > 0) await from.query(`LOCK ${tables.join()} IN ACCESS SHARE MODE`);
-    const [[snapshot] = []] = await from.query('SELECT pg_export_snapshot() AS id');
+    const snapshot = await from.queryRow<'id'>('SELECT pg_export_snapshot() AS id');
     if (!isDeepStrictEqual(await list(), relations))
       throw new PostgresError(
         'clone-failed',
         `the tables of ${source.database} changed as the copy began. Start again`,
       );
     // pg_dump could wait for ever behind a migration that waits for this session's locks.
-    await use([`--snapshot=${snapshot!['id']}`, '--lock-wait-timeout=60000'], async () => {
+    await use([`--snapshot=${snapshot.id}`, '--lock-wait-timeout=60000'], async () => {
       const restore = await allowOwnersToLoad(target, 'true', signal);
       await emptyTables(target, relations, signal);
       await copyRelations(from, target, relations, signal, ({ name }, error) => {
@@ -57,8 +57,8 @@ async function emptyTables(target: Endpoint, relations: readonly Relation[], sig
     FROM pg_class c LEFT JOIN (SELECT unnest(extconfig), unnest(extcondition) FROM pg_extension) e (id, filter) ON id = c.oid
     WHERE c.oid = ANY (ARRAY[${relations.map(({ name }) => pg.escapeLiteral(name)).join()}]::regclass[])
       AND relkind = 'r' AND pg_relation_size(c.oid) > 0 GROUP BY 1`;
-  for (const { owner, statements } of await runStatements(target, [sql], signal))
-    await withLoginFor(target, owner!, async login => {
-      await runStatements(login, [`SET ROLE ${owner}`, statements!], signal);
+  for (const { owner, statements } of await runStatements<'owner' | 'statements'>(target, [sql], signal))
+    await withLoginFor(target, owner, async login => {
+      await runStatements(login, [`SET ROLE ${owner}`, statements], signal);
     });
 }

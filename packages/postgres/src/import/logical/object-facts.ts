@@ -214,9 +214,9 @@ async function readFacts(
   signal: AbortSignal,
 ): Promise<ObjectFacts> {
   const factsByObject = new Map<string, readonly string[]>();
-  for (const { object, facts } of await describeObjects(endpoint, sql, signal)) {
-    const name = formatObjectName(object!, database);
-    const present = (JSON.parse(facts!) as (string | null)[]).filter(fact => fact !== null);
+  for (const { object, facts } of await describeObjects<'object' | 'facts'>(endpoint, sql, signal)) {
+    const name = formatObjectName(object, database);
+    const present = (JSON.parse(facts) as (string | null)[]).filter(fact => fact !== null);
     if (present.length > 0) factsByObject.set(name, [...(factsByObject.get(name) ?? []), ...present]);
   }
   return factsByObject;

@@ -31,7 +31,11 @@ export function isOutage(error: unknown): boolean {
 }
 
 /** Runs a query that a working source answers at once. Throws the errors of withConnection. */
-export function querySource(source: Endpoint, sql: string, signal?: AbortSignal): Promise<readonly QueryRow[]> {
+export function querySource<NotNull extends string = never>(
+  source: Endpoint,
+  sql: string,
+  signal?: AbortSignal,
+): Promise<readonly QueryRow<NotNull>[]> {
   return runStatements(source, [sql], signal, ANSWER_TIMEOUT_MS);
 }
 

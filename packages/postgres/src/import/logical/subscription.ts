@@ -5,6 +5,7 @@
 import { PostgresError } from '@understudy/core/cluster';
 import { type Definitions, listDefinitionChanges, parseSchemaDump } from '@understudy/core/import';
 import pg from 'pg';
+import { getFirstRow } from '../../client/connection.ts';
 import { formatConninfo } from '../../client/conninfo.ts';
 import { UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { allowOwnersToLoad, DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
@@ -99,8 +100,8 @@ export class DatabaseSubscription {
     if (change) throw new PostgresError('clone-failed', `the schema changed as the copy began: ${change}. Start again`);
     if (this.#tables.followed.size > 0 && targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER)
       await this.#assertNoUntrustedCalls();
-    const [systemId] = await queryColumn(target, 'SELECT system_identifier FROM pg_control_system()');
-    this.#targetSystemId = String(BigInt.asUintN(64, BigInt(systemId!)));
+    const system = await runStatements<'id'>(target, ['SELECT system_identifier AS id FROM pg_control_system()']);
+    this.#targetSystemId = String(BigInt.asUintN(64, BigInt(getFirstRow(system).id)));
   }
 
   /**
@@ -128,7 +129,7 @@ export class DatabaseSubscription {
       SLOW_SUBSCRIBE_WARNING_MS,
       'The copy waits for transactions that are open on the old server: see pg_stat_activity and pg_prepared_xacts there',
     );
-    const [row] = await runStatements(
+    const rows = await runStatements<'origin'>(
       target,
       [
         DISABLE_TRIGGERS_SQL,
@@ -138,7 +139,7 @@ export class DatabaseSubscription {
       signal,
     ).finally(() => clearTimeout(slowTimer));
     await this.#alter('ENABLE');
-    this.#created = { origin: row!['origin']!, publicationVersion };
+    this.#created = { origin: getFirstRow(rows).origin, publicationVersion };
   }
 
   async #assertNoUntrustedCalls(): Promise<void> {
@@ -314,9 +315,9 @@ export class DatabaseSubscription {
   async #dropBlockingConstraints(): Promise<void> {
     const { target, signal } = this.#options;
     const tables = [...this.#tables.deferred, ...this.#truncatedReferrers];
-    const constraints = await runStatements(target, [constraintsThatBlockImportSql(tables)], signal);
-    for (const { add } of constraints) this.#droppedConstraints.add(add!);
-    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)], signal);
+    const constraints = await runStatements<'add' | 'drop'>(target, [constraintsThatBlockImportSql(tables)], signal);
+    for (const { add } of constraints) this.#droppedConstraints.add(add);
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop)], signal);
   }
 
   /**

@@ -5,7 +5,7 @@
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
 import { formatNameList } from '@understudy/core/import';
 import { monotonicMs, pollUntil } from '@understudy/os';
-import type { Endpoint } from '../../client/connection.ts';
+import { type Endpoint, getFirstRow } from '../../client/connection.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { readLogFromOffset, rotateLog } from '../../instance/log-file.ts';
 import { checkDatabases } from '../preconditions.ts';
@@ -136,14 +136,14 @@ export class SyncMonitor {
     const { source, subscriptions, onLag } = this.#options;
     // The message's position is past every commit so far, including unflushed ones.
     const markerSql = "SELECT pg_logical_emit_message(true, 'understudy', 'switch') AS lsn";
-    const [marker] = await runStatements(source, ['SET synchronous_commit = local', markerSql], signal);
+    const marker = await runStatements<'lsn'>(source, ['SET synchronous_commit = local', markerSql], signal);
     let last = { progress: '', atMs: monotonicMs() };
     const hasArrived = async (): Promise<true | null> => {
       const { confirmedLsn, lagBytes, slowestSlot, obstacle } = await this.#readStatus(0);
       onLag(lagBytes);
       if (obstacle !== null) throw new Obstacle(obstacle);
       const slowest = subscriptions.find(({ slotName }) => slotName === slowestSlot);
-      if (slowest === undefined || confirmedLsn >= parseLsn(marker!['lsn']!)) return true;
+      if (slowest === undefined || confirmedLsn >= parseLsn(getFirstRow(marker).lsn)) return true;
       const progress = `${confirmedLsn} ${await slowest.readLastReceiptTime()}`;
       if (progress !== last.progress) last = { progress, atMs: monotonicMs() };
       if (monotonicMs() - last.atMs < STALL_TIMEOUT_MS) return null;
@@ -189,7 +189,7 @@ export class SyncMonitor {
   ): Promise<{ confirmedLsn: Lsn; lagBytes: number; slowestSlot: string | undefined; obstacle: string | null }> {
     const { source, subscriptions, signal } = this.#options;
     const names = subscriptions.flatMap(({ slotName }) => slotName ?? []);
-    const rows = await querySource(
+    const rows = await querySource<'confirmed'>(
       source,
       `SELECT slot_name, coalesce(confirmed_flush_lsn, lsn) AS confirmed, greatest(lsn - confirmed_flush_lsn, 0) AS lag,
           (SELECT min(format('%L in %s', gid, database)) FROM pg_prepared_xacts WHERE ${preparedAgeMs} = 0 OR prepared < now() - interval '${preparedAgeMs} ms') AS prepared
@@ -204,13 +204,13 @@ export class SyncMonitor {
     this.#lostSlot ??= names.find(name => !rows.some(row => row['slot_name'] === name));
     if (this.#lostSlot)
       throw new Obstacle(`has lost the replication slot ${this.#lostSlot}, and with it changes: ${START_AGAIN}`);
-    const { slot_name: slot, confirmed, lag, prepared } = rows[0]!;
+    const { slot_name: slot, confirmed, lag, prepared } = getFirstRow(rows);
     const failure = await this.#handleWorkerErrors(unsyncedTables ?? confirmed);
     const obstacle = prepared
       ? `has prepared transactions, such as ${prepared}, which a logical copy cannot take over: commit them or roll them back`
       : failure &&
         `cannot be followed, because logical replication keeps failing (${failure}): remove the cause. If that does not help, ${START_AGAIN}`;
-    return { confirmedLsn: parseLsn(confirmed!), lagBytes: Number(lag), slowestSlot: slot ?? undefined, obstacle };
+    return { confirmedLsn: parseLsn(confirmed), lagBytes: Number(lag), slowestSlot: slot ?? undefined, obstacle };
   }
 
   /** Returns the last error while it keeps recurring at its pace and `progress` stays the same. */
@@ -223,7 +223,7 @@ export class SyncMonitor {
     // If a repair fails, the worker's error recurs and is reported.
     for (const error of errors) for (const each of subscriptions) await each.repair(error).catch(() => undefined);
     const nowMs = monotonicMs();
-    const added = [...new Set(errors.map(error => /ERROR: +(.*)/.exec(error)![1]!))].map(error => ({
+    const added = [...new Set(errors.map(error => error.replace(/^\w+ ERROR: +(.*)[\s\S]*/, '$1')))].map(error => ({
       progress,
       atMs: nowMs,
       error,

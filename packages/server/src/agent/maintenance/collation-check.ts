@@ -133,7 +133,7 @@ export class CollationCheck {
     const situation = this.#situation;
     const found: DatabaseCollation[] = [];
     // A connection to a template would make CREATE DATABASE wait.
-    const inspect = (row: QueryRow) =>
+    const inspect = (row: QueryRow<'name'>) =>
       inspectCollations(server.endpoint, row, row['is_open'] === 't' && row['is_template'] === 'f');
     await runEach(await this.#query(listDatabases), async row => found.push(...(await inspect(row)))).catch(error => {
       if (situation !== this.#situation || changed.length === 0) throw error;
@@ -178,7 +178,7 @@ export class CollationCheck {
           this.#onProblem(`it is rebuilding the indexes of the database ${row['name']}`);
           await this.#record(term, mixed);
         }
-        const endpoint = { ...server.endpoint, database: row['name']! };
+        const endpoint = { ...server.endpoint, database: row.name };
         await rebuildCollationDependents(endpoint, server.spec.provider.version.major, changed, dependents, done);
       }
     } catch (error) {
@@ -193,17 +193,19 @@ export class CollationCheck {
       'indexes-rebuilt',
       `The primary has another version of ${changed.join(' and ')}, and has rebuilt its indexes on text.`,
     );
-    const [rows] = await this.#query(connection => connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'));
-    return { timeline, lsn: rows![0]!['lsn']! };
+    const { lsn } = await this.#query(each => each.queryRow<'lsn'>('SELECT pg_current_wal_flush_lsn() AS lsn'));
+    return { timeline, lsn };
   }
 
   /** Resolves when the state has these versions. Throws if the term or the server ends first. */
   async #record(term: number, collations: IndexCollations): Promise<void> {
     const { store, server } = this.#deps;
     const { pid } = server;
-    for (; !isDeepStrictEqual(store.state!.collations, collations); await sleep(RETRY_MS)) {
-      if (getHighestTerm(store.state!) !== term || server.pid !== pid) throw new Error('the primary has changed');
-      await store.submitChange({ ...store.state!, collations }, "The indexes' collation versions are recorded.", {});
+    for (; ; await sleep(RETRY_MS)) {
+      const state = store.state!;
+      if (isDeepStrictEqual(state.collations, collations)) return;
+      if (getHighestTerm(state) !== term || server.pid !== pid) throw new Error('the primary has changed');
+      await store.submitChange({ ...state, collations }, "The indexes' collation versions are recorded.", {});
     }
   }
 }

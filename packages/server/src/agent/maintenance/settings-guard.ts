@@ -182,9 +182,9 @@ export class SettingsGuard {
   async #listUnsafeStatements(repairedAtMs: number): Promise<readonly string[]> {
     const ago = (atMs: number): string => `pg_catalog.now() - interval '${Math.round(monotonicMs() - atMs)} ms'`;
     const [rows = []] = await this.#deps.server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-      connection.query(`SELECT pid FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'client backend' AND state = 'active'
+      connection.query<'pid'>(`SELECT pid FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'client backend' AND state = 'active'
         AND query_start BETWEEN ${this.#safeAtMs === 0 ? "'-infinity'" : ago(this.#safeAtMs)} AND ${ago(repairedAtMs)} ORDER BY pid LIMIT 10`),
     );
-    return rows.map(({ pid }) => pid!);
+    return rows.map(({ pid }) => pid);
   }
 }

@@ -7,7 +7,7 @@
 // The setting alone is not enough. If the postmaster dies, an apply worker stops waiting and confirms its transaction
 // anyway (findings/subscriber-confirms-as-it-dies.sh). The worker must therefore be killed before it notices.
 
-import { queryPrepared, withConnection } from '@understudy/postgres/client';
+import { queryOnce, queryPrepared } from '@understudy/postgres/client';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
@@ -41,18 +41,15 @@ export class SubscriptionGuard {
   async runIfDue(isPaused: boolean): Promise<string | null | undefined> {
     return await this.#task.runIfDue(async () => {
       const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-        queryPrepared(connection, SUBSCRIPTIONS_SQL),
+        queryPrepared<'database'>(connection, SUBSCRIPTIONS_SQL),
       );
       let problem = rows.length === 0 ? null : this.#guardAgainstPostmasterDeath();
       for (const { database, name } of rows.filter(row => row['waits'] !== 't')) {
         const label = `${name} in database ${database}`;
         if (isPaused)
           return `The subscription ${label} needs synchronous_commit = on. Understudy does not run that ALTER SUBSCRIPTION while an operator has paused its automatic actions (\`understudy cluster resume\` ends the pause)`;
-        await withConnection(
-          { ...this.#server.endpoint, database: database! },
-          { timeoutMs: QUERY_TIMEOUT_MS },
-          connection => connection.query(`${SESSION_SQL}; ALTER SUBSCRIPTION ${name} SET (synchronous_commit = on)`),
-        ).then(
+        const command = `${SESSION_SQL}; ALTER SUBSCRIPTION ${name} SET (synchronous_commit = on)`;
+        await queryOnce({ ...this.#server.endpoint, database }, { timeoutMs: QUERY_TIMEOUT_MS }, command).then(
           () => this.#onChanged(label),
           (error: Error) => {
             problem ??= `ALTER SUBSCRIPTION failed to set synchronous_commit = on for ${label} (${error.message})`;

@@ -2,12 +2,7 @@
 
 import { type Lsn, PostgresError } from '@understudy/core/cluster';
 import { type AgentView, isPrimaryAgentSilent } from '@understudy/core/failover';
-import {
-  STAT_ACTIVITY_SQL,
-  superuserLoginWithFallbacks,
-  tlsFilePaths,
-  withConnection,
-} from '@understudy/postgres/client';
+import { queryOnce, STAT_ACTIVITY_SQL, superuserLoginWithFallbacks, tlsFilePaths } from '@understudy/postgres/client';
 import type { PostgresServer, ServerObservation } from '@understudy/postgres/instance';
 
 /** Commits count as hanging after this long. It is generous, because neither check can tell slow from stuck. */
@@ -94,9 +89,7 @@ export class PrimaryCommitProbe {
       tls,
       ...superuserLoginWithFallbacks(credentials),
     } as const;
-    silence.hangs = await withConnection(endpoint, { timeoutMs: COMMIT_TIMEOUT_MS }, connection =>
-      connection.query(TEST_COMMIT_SQL),
-    ).then(
+    silence.hangs = await queryOnce(endpoint, { timeoutMs: COMMIT_TIMEOUT_MS }, TEST_COMMIT_SQL).then(
       () => false,
       (error: unknown) => error instanceof PostgresError && error.code === 'server-unresponsive',
     );

@@ -39,12 +39,14 @@ export class RemoteApplyMonitor {
     if (this.#now() < this.#dueAtMs) return;
     this.#dueAtMs = Number.POSITIVE_INFINITY;
     const [rows = []] = await this.#server
-      .withMaintenanceConnection(5 * CHECK_INTERVAL_MS, connection => connection.query(WAITING_COMMITS_SQL))
+      .withMaintenanceConnection(5 * CHECK_INTERVAL_MS, connection =>
+        connection.query<'id' | 'lsn'>(WAITING_COMMITS_SQL),
+      )
       .catch(() => []);
-    const lsn = rows.map(row => this.#commits.get(row['id']!)).find(each => each !== undefined);
+    const lsn = rows.map(row => this.#commits.get(row.id)).find(each => each !== undefined);
     this.#awaitedLsn =
       lsn !== undefined && countMembersFlushedTo(server, rule, rule.cohort, lsn) >= rule.acks ? lsn : null;
-    this.#commits = new Map(rows.map(row => [row['id']!, parseLsn(row['lsn']!)]));
+    this.#commits = new Map(rows.map(row => [row.id, parseLsn(row.lsn)]));
     this.#dueAtMs = this.#now() + CHECK_INTERVAL_MS;
   }
 }

@@ -1,6 +1,6 @@
 // The `doctor` check that a running cluster may load the output plugins of its logical slots.
 
-import { withConnection } from '@understudy/postgres/client';
+import { queryOnce } from '@understudy/postgres/client';
 import { parseConnectionUrl } from '../client/run-program.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -19,7 +19,7 @@ export async function checkOutputPlugins(context: CommandContext, options: Commo
     const api = await connectToApi(context, options, 'doctor');
     const login = parseConnectionUrl(await api.connectionUrl('agent'));
     const endpoint = { ...login, tls: await resolvePostgresTlsOptions(context, options, 'doctor') };
-    const [slots = []] = await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, each => each.query(UNLISTED_SQL));
+    const [slots = []] = await queryOnce(endpoint, { timeoutMs: TIMEOUT_MS }, UNLISTED_SQL);
     if (slots.length === 0) return passedResult('slot plugins', 'no logical slot uses a plugin that is not listed');
     const list = slots.map(({ slot_name, plugin }) => `${plugin} (slot ${slot_name})`).join(', ');
     return warningResult(
