@@ -12,19 +12,22 @@ const START_DELAY_MS = 10_000;
 const STATEMENT_TIMEOUT_MS = 60_000;
 const TABLES_PER_BATCH = 1000;
 
-const DATABASES_SQL = `SELECT datname FROM pg_catalog.pg_database
+const DATABASES_SQL = `SELECT datname AS name FROM pg_catalog.pg_database
   WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 AND pg_catalog.current_setting('autovacuum') = 'on'`;
 
-/**
- * Lists the users' tables that this server has not analyzed since its promotion. Without a promotion, those are the
- * tables that have planner statistics, but no record of the ANALYZE that made them.
- */
+const ANALYZED_AT_SQL =
+  'greatest(pg_catalog.pg_stat_get_last_analyze_time(c.oid), pg_catalog.pg_stat_get_last_autoanalyze_time(c.oid))';
+/** After a crash or a restore, a table has planner statistics, but no record of the ANALYZE that made them. */
+const HAS_LOST_RECORD_SQL = `${ANALYZED_AT_SQL} IS NULL
+  AND EXISTS (SELECT FROM pg_catalog.pg_statistic WHERE starelid = c.oid)`;
+const notAnalyzedSinceSql = (atMs: number): string =>
+  `coalesce(${ANALYZED_AT_SQL} < pg_catalog.to_timestamp(${atMs / 1000}), true)`;
+
+/** Lists the users' tables whose counts of dead rows this server has lost, or never had. */
 const buildTablesQuery = (promotedAtMs: number | null, afterOid: string): string =>
   `SELECT c.oid, c.oid::pg_catalog.regclass AS name FROM pg_catalog.pg_class c
     WHERE c.oid > ${afterOid} AND relkind IN ('r', 'm') AND relpersistence = 'p'
-      AND coalesce(greatest(pg_catalog.pg_stat_get_last_analyze_time(c.oid), pg_catalog.pg_stat_get_last_autoanalyze_time(c.oid))
-        < pg_catalog.to_timestamp(${(promotedAtMs ?? 0) / 1000}),
-        ${promotedAtMs !== null} OR EXISTS (SELECT FROM pg_catalog.pg_statistic WHERE starelid = c.oid))
+      AND ${promotedAtMs === null ? HAS_LOST_RECORD_SQL : notAnalyzedSinceSql(promotedAtMs)}
       AND coalesce((SELECT option_value::pg_catalog.bool FROM pg_catalog.pg_options_to_table(reloptions)
         WHERE option_name = 'autovacuum_enabled'), true)
     ORDER BY c.oid LIMIT ${TABLES_PER_BATCH}`;
@@ -69,17 +72,17 @@ export async function analyzeForgottenTables(
   signal: AbortSignal,
   onError: (error: Error) => unknown,
 ): Promise<void> {
-  const query = (target: Endpoint, sql: string): Promise<readonly QueryRow[]> =>
+  const query = (target: Endpoint, sql: string): Promise<readonly QueryRow<'name'>[]> =>
     withConnection(target, { timeoutMs: 2 * STATEMENT_TIMEOUT_MS, signal }, async connection => {
       await connection.query(`SET statement_timeout = ${STATEMENT_TIMEOUT_MS}; SET vacuum_cost_delay = 2`);
-      return (await connection.query(sql))[0] ?? [];
+      return await connection.queryRows<'name'>(sql);
     }).catch((error: Error) => {
       signal.throwIfAborted();
       onError(error);
       return [];
     });
-  for (const { datname } of await query(endpoint, DATABASES_SQL)) {
-    const target = { ...endpoint, database: datname! };
+  for (const { name: database } of await query(endpoint, DATABASES_SQL)) {
+    const target = { ...endpoint, database };
     for (let afterOid: string | null = LAST_SYSTEM_OID; afterOid !== null; ) {
       const tables = await query(target, buildTablesQuery(promotedAtMs, afterOid));
       for (const { name } of tables) {
