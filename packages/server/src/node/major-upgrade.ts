@@ -12,9 +12,11 @@ import {
   completeUpgradeStep,
   declineRollback,
   failUpgradeStep,
+  hasUpgrade,
   isCancellable,
   listFallbackCandidates,
   superviseUpgrade,
+  type UpgradingState,
 } from '@understudy/core/failover';
 import { findOperationRequiringDrain } from '@understudy/core/routing';
 import { isAccessible, monotonicMs, pollUntil, SerialQueue, sleep, writeFileAtomically } from '@understudy/os';
@@ -105,6 +107,7 @@ export class MajorUpgradeRunner {
   #checked: CheckedUpgrade | null = null;
   #rollbackCheckKey: string | null = null;
   #drainedId: string | null = null;
+  /** Outlasts `convert`, so no step owns it. It ends when the agent may start, a step fails, or the runner stops. */
   #heartbeat: NodeJS.Timeout | undefined;
   #isStopped = false;
 
@@ -124,15 +127,15 @@ export class MajorUpgradeRunner {
     const primary = rule?.primary;
     const local = Object.keys(members).filter(id => (this.#machine.localMember ?? id) === id);
     const key = `${upgrade.sequence} ${local}`;
-    const isNewStep = key !== this.#current?.key;
-    if (isNewStep) {
-      this.#current?.ended.abort();
+    const previous = this.#current;
+    if (this.#current?.key !== key) {
+      previous?.ended.abort();
       this.#current = { key, ended: new AbortController() };
     }
     const ids = local.toSorted((a, b) => Number(b === primary) - Number(a === primary));
-    const step = { upgrade, primary, ids, signal: this.#current!.ended.signal };
+    const step = { upgrade, primary, ids, signal: this.#current.ended.signal };
     void this.#answerRollbackCheck(step, key);
-    if (!isNewStep) return;
+    if (this.#current === previous) return;
     for (const id of ids)
       if (!isCancellable(upgrade.step) || (upgrade.step === 'convert' && id === primary)) this.#held.add(id);
     if (isCancellable(upgrade.step) || upgrade.step === 'roll-back') void this.#supervise(step);
@@ -167,15 +170,16 @@ export class MajorUpgradeRunner {
   }
 
   /** Changes the state unless the step has ended, and retries for as long as it lasts. Never rejects. */
-  async #update({ upgrade, signal }: Step, change: (state: ClusterState) => ClusterState): Promise<void> {
+  async #update({ upgrade, signal }: Step, change: (state: UpgradingState) => UpgradingState): Promise<void> {
     const { store, events } = this.#machine;
-    while (!signal.aborted && this.#state.upgrade?.sequence === upgrade.sequence) {
+    while (!signal.aborted) {
       const { revision, state } = store.current;
+      if (!hasUpgrade(state) || state.upgrade.sequence !== upgrade.sequence) return;
       const next = change(state);
       if (next === state) return;
       const result = await store.compareAndSwap(revision, next).catch(() => sleep(STORE_RETRY_MS, signal));
       if (result?.kind !== 'done') continue;
-      const { to, step, failure } = next.upgrade!;
+      const { to, step, failure } = next.upgrade;
       const message = `The upgrade to PostgreSQL ${to} has reached the step "${step}"${failure ? `: ${failure.why}` : ''}.`;
       if (step !== upgrade.step) events.append(createUnsavedEvent('decision', null, message));
       return;
@@ -227,7 +231,7 @@ export class MajorUpgradeRunner {
       case 'check':
         warnings = upgrade.sourceSystemId
           ? await checkNewCopy(
-              { ...this.#machine, state: this.#state, ids },
+              { ...this.#machine, state: { ...this.#state, upgrade }, ids },
               this.#controls.operatorSettings(),
               step.signal,
             )
@@ -244,7 +248,8 @@ export class MajorUpgradeRunner {
       case 'upgraded':
         await this.#resume(step, upgrade.to, member => switchToNewData(member, upgrade));
         for (const id of ids) await removeLinkedData(this.#member(id));
-        if (ids[0] === primary && !upgrade.done.includes(primary!)) warnings = await this.#finishPrimary(step);
+        if (primary && ids[0] === primary && !upgrade.done.includes(primary))
+          warnings = await this.#finishPrimary(step, primary);
         break;
       case 'confirmed':
         await this.#resume(step, upgrade.to, member => setAsideForNewCopy(member, upgrade));
@@ -266,10 +271,10 @@ export class MajorUpgradeRunner {
     await this.#update(step, state => completeUpgradeStep(state, ids, warnings));
   }
 
-  async #check({ ids, signal }: Step): Promise<readonly string[]> {
+  async #check({ upgrade, ids, signal }: Step): Promise<readonly string[]> {
     const { paths, provider, secrets } = this.#machine;
     const { operatorSettings, status } = this.#controls;
-    const [state, primary] = [this.#state, this.#primaryEndpoint];
+    const [state, primary] = [{ ...this.#state, upgrade }, this.#primaryEndpoint];
     const inputs = { paths, provider, state, ids, primary, signal };
     this.#checked = await checkUpgrade({ ...inputs, credentials: secrets(), operatorSettings: operatorSettings() });
     if (this.#checked.conversion === null) return this.#checked.warnings;
@@ -277,7 +282,7 @@ export class MajorUpgradeRunner {
     const isArchiving = () => !state.archive?.to || status().archive?.state === 'archiving' || null;
     if (!(await pollUntil(isArchiving, { timeoutMs: CATCH_UP_TIMEOUT_MS, intervalMs: POLL_MS, signal })))
       throw new Error('WAL is not being archived; `understudy status` says why');
-    if (!state.upgrade!.isDryRun) {
+    if (!upgrade.isDryRun) {
       // Clients then wait neither for the next agent to load, nor for a long shutdown checkpoint.
       spawnSpares(['agent/main']);
       await queryRows(primary, 'CHECKPOINT');
@@ -362,12 +367,12 @@ export class MajorUpgradeRunner {
   }
 
   /** Gathers planner statistics once the primary serves clients. Returns warnings. */
-  async #finishPrimary(step: Step): Promise<readonly string[]> {
-    const { primary, signal } = step;
+  async #finishPrimary(step: Step, primary: MemberId): Promise<readonly string[]> {
+    const { signal } = step;
     await this.#awaitOpenPrimary(step, Infinity);
     // The command gives up on a failure that lasts, and ANALYZE may be long. A failing machine reports again.
     await this.#update(step, clearUpgradeFailure);
-    const { directory } = this.#member(primary!);
+    const { directory } = this.#member(primary);
     const script = join(directory, 'update_extensions.sql');
     const written = join(upgradePaths(directory).staging, 'update_extensions.sql');
     const warnings = await analyzeUpgradedData(this.#machine, this.#primaryEndpoint, signal).then(

@@ -12,6 +12,7 @@ import {
   getElapsedMs,
   type Lsn,
   lagBytes,
+  type MajorUpgrade,
   type MemberId,
   type MemberReport,
   type MemberSpec,
@@ -103,7 +104,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
     cluster: state.name,
     verdict: verdict === 'healthy' && (!ready || alarms.length > 0) ? 'degraded' : verdict,
     ready,
-    ...(state.upgrade && { majorUpgrade: describeUpgrade(state) }),
+    ...(state.upgrade && { majorUpgrade: describeUpgrade(state, state.upgrade) }),
     summary: (verdict === 'healthy' ? [...otherProblems, summary] : [summary, ...otherProblems]).join(' '),
     term: state.rule?.term ?? 0,
     primary: primaryId,
@@ -608,8 +609,8 @@ export function unreachableAfterMs({ failover }: Settings): number {
   return Math.max(2000, failover.leaseMs * 2);
 }
 
-function describeUpgrade(state: StatusInputs['state']): StatusDocument['majorUpgrade'] {
-  const { step, from, to, warnings, failure } = state.upgrade!;
+function describeUpgrade(state: StatusInputs['state'], upgrade: MajorUpgrade): StatusDocument['majorUpgrade'] {
+  const { step, from, to, warnings, failure } = upgrade;
   return {
     step,
     from,

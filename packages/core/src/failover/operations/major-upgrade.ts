@@ -27,6 +27,11 @@ export type MajorUpgradeRequest =
   | { readonly kind: 'confirm-upgrade' }
   | { readonly kind: 'rollback-upgrade' };
 
+/** The state of a cluster that has begun an upgrade. The record stays after the last step. */
+export type UpgradingState = ClusterState & { readonly upgrade: MajorUpgrade };
+
+export const hasUpgrade = (state: ClusterState): state is UpgradingState => state.upgrade !== undefined;
+
 function refuse(why: string): never {
   throw new UnderstudyError('upgrade-refused', { why });
 }
@@ -45,7 +50,7 @@ export const listPendingMembers = ({ members, upgrade }: ClusterState): readonly
 export const listFallbackCandidates = ({ members, rule }: ClusterState): readonly MemberId[] =>
   Object.keys(members).filter(id => id !== rule?.primary && canBecomePrimary(members[id]));
 
-function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<MajorUpgrade> = {}): ClusterState {
+function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<MajorUpgrade> = {}): UpgradingState {
   const sequence = (state.upgrade?.sequence ?? 0) + 1;
   return {
     ...state,
@@ -54,8 +59,8 @@ function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<Majo
 }
 
 /** Records a failure. The cluster keeps the version that it has. A final step stays, and the machines retry it. */
-export function failUpgradeStep(state: ClusterState, why: string): ClusterState {
-  const upgrade = state.upgrade!;
+export function failUpgradeStep(state: UpgradingState, why: string): UpgradingState {
+  const { upgrade } = state;
   const failure = { step: upgrade.step, why: shorten(why) };
   if (isCancellable(upgrade.step)) return beginStep(state, 'cancelled', { failure });
   if (upgrade.step === 'roll-back') return beginStep(state, 'upgraded', { failure });
@@ -63,8 +68,8 @@ export function failUpgradeStep(state: ClusterState, why: string): ClusterState 
 }
 
 /** Forgets a failure of the current step. The reason why an earlier step was given up is kept. */
-export function clearUpgradeFailure(state: ClusterState): ClusterState {
-  const upgrade = state.upgrade!;
+export function clearUpgradeFailure(state: UpgradingState): UpgradingState {
+  const { upgrade } = state;
   return upgrade.failure?.step === upgrade.step ? { ...state, upgrade: { ...upgrade, failure: undefined } } : state;
 }
 
@@ -102,14 +107,15 @@ export function requestUpgradeStep(
         : refuse(`the upgrade to PostgreSQL ${upgrade.to} needs --confirm or --rollback first`);
     requireSettled();
     if (state.standby) return requestNewCopy(state, reports, request);
-    const version = (rule && reports.get(rule.primary)?.serverVersion) ?? refuse('there is no primary');
+    if (rule === null) refuse('there is no primary');
+    const version = reports.get(rule.primary)?.serverVersion ?? refuse('there is no primary');
     const from = Math.floor(version / 10_000);
     if (to <= from) refuse(`the cluster already runs PostgreSQL ${from}`);
-    const blocker = findBlocker(state, rule!.term);
+    const blocker = findBlocker(state, rule.term);
     if (blocker !== null) refuse(blocker);
     // Routers accept the tokens of both systems of the previous upgrade, and a dry run must not end that.
     const systems = isDryRun && upgrade?.newSystemId ? {} : { oldSystemId: state.systemId!, newSystemId: undefined };
-    const origin = { from, fromTerm: rule!.term, sourceSystemId: undefined, ...systems };
+    const origin = { from, fromTerm: rule.term, sourceSystemId: undefined, ...systems };
     return beginStep(state, 'check', { ...origin, to, provider, binDir, isDryRun, fallbacks: [], warnings: [] });
   }
   const isConfirm = request.kind === 'confirm-upgrade';
@@ -152,8 +158,8 @@ function getRecordedMajor({ upgrade }: ClusterState): number {
 }
 
 /** Ends a standby cluster's `drain`, which has no writes to wait for. */
-export function commitNewCopy(state: ClusterState, atMs: number): ClusterState {
-  const { fromTerm, sourceSystemId } = state.upgrade!;
+export function commitNewCopy(state: UpgradingState, atMs: number): UpgradingState {
+  const { fromTerm, sourceSystemId } = state.upgrade;
   const blocker = findBlocker(state, fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);
   return beginStep(beginNewCopy(state, sourceSystemId!, atMs), 'confirmed');
@@ -161,11 +167,11 @@ export function commitNewCopy(state: ClusterState, atMs: number): ClusterState {
 
 /** Records that these members have completed the step, and begins the next step if that is due. */
 export function completeUpgradeStep(
-  state: ClusterState,
+  state: UpgradingState,
   ids: readonly MemberId[],
   newWarnings: readonly string[] = [],
-): ClusterState {
-  const upgrade = state.upgrade!;
+): UpgradingState {
+  const { upgrade } = state;
   if (ids.every(id => upgrade.done.includes(id))) return state;
   const warnings = [...new Set([...upgrade.warnings, ...newWarnings.map(shorten)])];
   if (warnings.length > MAX_WARNINGS) warnings.splice(MAX_WARNINGS, Infinity, 'Further warnings are left out.');
@@ -185,12 +191,12 @@ export function completeUpgradeStep(
  * @param stepMs How long this machine has seen the current step.
  */
 export function superviseUpgrade(
-  state: ClusterState,
+  state: UpgradingState,
   silent: readonly MemberId[],
   stepMs: number,
   { leaseMs }: Pick<FailoverConfig, 'leaseMs'>,
-): ClusterState {
-  const { step, fromTerm } = state.upgrade!;
+): UpgradingState {
+  const { step, fromTerm } = state.upgrade;
   if (step === 'roll-back' && stepMs > ROLLBACK_TIMEOUT_MS + 2 * leaseMs)
     return failUpgradeStep(state, `it timed out waiting for ${listPendingMembers(state).join(', ') || 'the old data'}`);
   if (!isCancellable(step)) return state;
@@ -201,13 +207,13 @@ export function superviseUpgrade(
 
 /** The timeline is above every earlier one, so that routers can order the WAL positions of both versions. */
 function switchSystem(
-  state: ClusterState,
+  state: UpgradingState,
   member: MemberId,
   systemId: string,
   trigger: 'upgrade' | 'rollback',
   atMs: number,
 ) {
-  const { from, to } = state.upgrade!;
+  const { from, to } = state.upgrade;
   const cause =
     trigger === 'upgrade'
       ? `the cluster was upgraded to PostgreSQL ${to}`
@@ -222,11 +228,11 @@ function switchSystem(
 
 /** Ends `convert`: the primary leads a new term with its converted data. */
 export function commitUpgrade(
-  state: ClusterState,
+  state: UpgradingState,
   converted: { readonly newSystemId: string; readonly fallbacks: readonly MemberId[] },
   atMs: number,
-): ClusterState {
-  const { fromTerm } = state.upgrade!;
+): UpgradingState {
+  const { fromTerm } = state.upgrade;
   const blocker = findBlocker(state, fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);
   const next = switchSystem(state, state.rule!.primary, converted.newSystemId, 'upgrade', atMs);
@@ -239,21 +245,22 @@ export function commitUpgrade(
  * a failover that accepts data loss, a lost primary without synchronous standbys is stopped only by its lease.
  */
 export function commitRollback(
-  state: ClusterState,
+  state: UpgradingState,
   member: MemberId,
   hasLeaseExpired: boolean,
   atMs: number,
-): ClusterState {
-  const { done, oldSystemId } = state.upgrade!;
-  if (!hasElectionQuorum(state.rule!, new Set(done)) && !(state.rule!.acks === 0 && hasLeaseExpired)) return state;
+): UpgradingState {
+  const { done, oldSystemId } = state.upgrade;
+  const rule = state.rule!;
+  if (!hasElectionQuorum(rule, new Set(done)) && !(rule.acks === 0 && hasLeaseExpired)) return state;
   const next = switchSystem(state, member, oldSystemId, 'rollback', atMs);
   return beginStep({ ...next, rule: { ...next.rule!, established: false } }, 'rolled-back');
 }
 
 /** Records that these members cannot go back to their old data. The rollback fails if no other member can. */
-export function declineRollback(state: ClusterState, ids: readonly MemberId[], why: string): ClusterState {
-  const { fallbacks, declined = [] } = state.upgrade!;
-  const next = { ...state, upgrade: { ...state.upgrade!, declined: [...declined, ...ids] } };
+export function declineRollback(state: UpgradingState, ids: readonly MemberId[], why: string): UpgradingState {
+  const { fallbacks, declined = [] } = state.upgrade;
+  const next = { ...state, upgrade: { ...state.upgrade, declined: [...declined, ...ids] } };
   const isHopeless = fallbacks.every(id => next.upgrade.declined.includes(id) || !state.members[id]);
   return isHopeless ? failUpgradeStep(state, why) : next;
 }
@@ -261,13 +268,15 @@ export function declineRollback(state: ClusterState, ids: readonly MemberId[], w
 /** Returns what an allowed request does, as sentences. */
 export function describeUpgradeRequest(state: ClusterState, request: MajorUpgradeRequest): readonly string[] {
   const { upgrade, members, rule, archive } = state;
-  if (request.kind === 'confirm-upgrade')
-    return [`The data of PostgreSQL ${upgrade!.from} is deleted. A rollback is then no longer possible.`];
-  if (request.kind === 'rollback-upgrade')
+  if (request.kind !== 'major-upgrade') {
+    const { from, to } = upgrade!;
+    if (request.kind === 'confirm-upgrade')
+      return [`The data of PostgreSQL ${from} is deleted. A rollback is then no longer possible.`];
     return [
-      `The cluster goes back to PostgreSQL ${upgrade!.from}, with its data from the moment of the upgrade.`,
-      `EVERYTHING COMMITTED ON POSTGRESQL ${upgrade!.to} IS LOST. Each member keeps that data in its directory.`,
+      `The cluster goes back to PostgreSQL ${from}, with its data from the moment of the upgrade.`,
+      `EVERYTHING COMMITTED ON POSTGRESQL ${to} IS LOST. Each member keeps that data in its directory.`,
     ];
+  }
   if (state.standby) return describeNewCopy(request.to);
   const waitsForCopy = rule !== null && chooseInitialSyncQuorum(state, rule.primary).acks > 0;
   return [

@@ -2,6 +2,7 @@
 // and old data, so the question and the answers pass through the cluster state.
 
 import { type ClusterState, hasElectionQuorum, type MemberId, type RollbackCheck } from '../../cluster/index.ts';
+import type { UpgradingState } from './major-upgrade.ts';
 
 /** Each write of the cluster state carries the problem. */
 const MAX_PROBLEM_LENGTH = 2000;
@@ -19,14 +20,15 @@ export function withoutRollbackMember(state: ClusterState, id: MemberId): Cluste
 }
 
 /** Asks every machine, and discards earlier answers. */
-export function beginRollbackCheck(state: ClusterState): ClusterState {
-  const sequence = (state.upgrade!.rollbackCheck?.sequence ?? 0) + 1;
-  return { ...state, upgrade: { ...state.upgrade!, rollbackCheck: { sequence, answered: [], withOldData: [] } } };
+export function beginRollbackCheck(state: ClusterState): UpgradingState {
+  const upgrade = state.upgrade!;
+  const sequence = (upgrade.rollbackCheck?.sequence ?? 0) + 1;
+  return { ...state, upgrade: { ...upgrade, rollbackCheck: { sequence, answered: [], withOldData: [] } } };
 }
 
 /** Adds one machine's answer. Returns the same object if another check has begun since. */
-export function answerRollbackCheck(state: ClusterState, answer: RollbackCheck): ClusterState {
-  const check = state.upgrade?.rollbackCheck;
+export function answerRollbackCheck(state: UpgradingState, answer: RollbackCheck): UpgradingState {
+  const check = state.upgrade.rollbackCheck;
   if (check?.sequence !== answer.sequence) return state;
   const rollbackCheck = {
     ...check,
@@ -34,7 +36,7 @@ export function answerRollbackCheck(state: ClusterState, answer: RollbackCheck):
     withOldData: [...check.withOldData, ...answer.withOldData],
     problem: check.problem ?? answer.problem?.slice(0, MAX_PROBLEM_LENGTH),
   };
-  return { ...state, upgrade: { ...state.upgrade!, rollbackCheck } };
+  return { ...state, upgrade: { ...state.upgrade, rollbackCheck } };
 }
 
 /**

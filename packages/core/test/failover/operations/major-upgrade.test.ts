@@ -1,6 +1,6 @@
 // The transitions of a major upgrade.
 
-import { expect, it } from 'vitest';
+import { assert, expect, it } from 'vitest';
 import {
   type ClusterState,
   DEFAULT_FAILOVER_CONFIG,
@@ -20,6 +20,7 @@ import {
   failUpgradeStep,
   findConflictWithPersistedState,
   findRollbackObstacle,
+  hasUpgrade,
   listRollbackMembers,
   type MajorUpgradeRequest,
   ROLLBACK_TIMEOUT_MS,
@@ -37,8 +38,12 @@ const UPGRADE = { kind: 'major-upgrade', to: 18 } as const;
 const CONVERTED = { newSystemId: '99', fallbacks: ['n2', 'n3'] };
 const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } } as const;
 const reports = new Map(healthyReports().map(each => [each.id, { ...each, serverVersion: 170_004 }]));
-const request = (state: ClusterState, what: MajorUpgradeRequest, problem?: string) =>
-  requestUpgradeStep(state, reports, problem, what);
+
+function request(state: ClusterState, what: MajorUpgradeRequest, problem?: string) {
+  const next = requestUpgradeStep(state, reports, problem, what);
+  assert(hasUpgrade(next));
+  return next;
+}
 
 const initial = buildState({ archive: { id: 'a', to: '/a' } });
 const check = request(initial, UPGRADE);

@@ -3,11 +3,11 @@
 
 import { join } from 'node:path';
 import { type ClusterState, type MemberId, type PostgresSettings, withoutResets } from '@understudy/core/cluster';
-import { listFallbackCandidates } from '@understudy/core/failover';
+import { listFallbackCandidates, type UpgradingState } from '@understudy/core/failover';
 import { type CopyDifference, formatNameList } from '@understudy/core/import';
 import { isAccessible, makePrivateDirectory } from '@understudy/os';
 import { lstat, rm, stat, writeFile } from '@understudy/os/fs';
-import { type Credentials, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
+import { type Credentials, type Endpoint, getFirstRow, type QueryRow, queryOnce } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS, validateSettings } from '@understudy/postgres/config';
 import {
   copyConfigurationToTarget,
@@ -34,7 +34,7 @@ const MAX_PRINTED_DIFFERENCES = 10;
 
 export interface UpgradeCheckInputs {
   readonly paths: ClusterPaths;
-  readonly state: ClusterState;
+  readonly state: UpgradingState;
   /** The members on this machine, and the programs that they run. */
   readonly ids: readonly MemberId[];
   readonly provider: PostgresProvider;
@@ -64,15 +64,16 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
   const { paths, state, ids, primary, credentials, operatorSettings, signal } = inputs;
   const warnings = (await Promise.all(ids.map(id => checkDirectory(memberDirectory(paths, id))))).flat();
   await requireNothingLeftBehind(primary);
-  const hasPrimary = ids.includes(state.rule!.primary);
-  const directory = memberDirectory(paths, hasPrimary ? state.rule!.primary : ids[0]!);
+  const localPrimary = ids.find(id => id === state.rule!.primary);
+  const hasPrimary = localPrimary !== undefined;
+  const directory = memberDirectory(paths, localPrimary ?? ids[0]!);
   const oldDataDirectory = memberPaths(directory).dataDirectory;
   const isOnOneDisk = (await stat(oldDataDirectory)).dev === (await stat(directory)).dev;
   const links = hasPrimary && isOnOneDisk && listFallbackCandidates(state).length > 0;
-  const [row] = await queryRows(primary, FORMAT_SQL);
-  const copiedBytes = Number(row!['bytes']) * (ids.length - Number(links)) + (await measureLinkedWal(paths));
+  const row = getFirstRow(await queryRows<'bytes' | 'format'>(primary, FORMAT_SQL));
+  const copiedBytes = Number(row.bytes) * (ids.length - Number(links)) + (await measureLinkedWal(paths));
   await requireDiskSpace(directory, ids.length, copiedBytes / ids.length);
-  const installation = await findInstallationWithTools(paths, state.upgrade!);
+  const installation = await findInstallationWithTools(paths, state.upgrade);
   await requireAcceptedSettings(installation, state, operatorSettings);
   // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
   const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
@@ -85,14 +86,14 @@ export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedU
   // pg_upgrade chooses the port, and the agent writes the real settings at the first start.
   const settings = { ...DEFAULT_SETTINGS, operatorSettings, port: 5432 };
   const target = { ...installation, paths: memberPaths(staging), settings, credentials };
-  const format = JSON.parse(row!['format']!) as DataDirectoryFormat;
+  const format = JSON.parse(row.format) as DataDirectoryFormat;
   await removeMemberDirectory(staging);
   await makePrivateDirectory(target.account, staging);
   await initializeUpgradeTarget(target, format);
   await copyConfigurationToTarget(target, oldDataDirectory);
   const old = (await isAccessible(`${inputs.provider.binDirectory}/pg_controldata`))
     ? inputs.provider
-    : (await findInstallationWithTools(paths, { to: state.upgrade!.from })).provider;
+    : (await findInstallationWithTools(paths, { to: state.upgrade.from })).provider;
   const conversion = { target, old, oldDataDirectory, installUser: format.installUser, links };
   const check = { port: primary.port, password: credentials.superuser };
   await runPgUpgrade({ ...conversion, check, signal }).catch((error: Error) => {
@@ -165,6 +166,9 @@ export async function requireNothingLeftBehind(primary: Endpoint): Promise<void>
 }
 
 /** Runs one statement, and returns its rows. */
-export async function queryRows(endpoint: Endpoint, sql: string): Promise<readonly QueryRow[]> {
-  return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, server => server.query(sql)))[0] ?? [];
+export async function queryRows<NotNull extends string = never>(
+  endpoint: Endpoint,
+  sql: string,
+): Promise<readonly QueryRow<NotNull>[]> {
+  return (await queryOnce<NotNull>(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, sql))[0] ?? [];
 }

@@ -1,13 +1,8 @@
 // The check that each machine of a standby cluster makes before the cluster copies its source again.
 
-import {
-  type ClusterState,
-  type MemberId,
-  type PostgresSettings,
-  type Settings,
-  standbyClusterSlotName,
-} from '@understudy/core/cluster';
-import type { TlsFilePaths } from '@understudy/postgres/client';
+import { type MemberId, type PostgresSettings, type Settings, standbyClusterSlotName } from '@understudy/core/cluster';
+import type { UpgradingState } from '@understudy/core/failover';
+import { getFirstRow, type TlsFilePaths } from '@understudy/postgres/client';
 import { readDefaultHotStandbyLimits } from '@understudy/postgres/config';
 import { preferSuperuser } from '@understudy/postgres/instance';
 import { requireDiskSpace } from '../../cluster-dir/directory.ts';
@@ -21,7 +16,7 @@ import { queryRows, requireAcceptedSettings } from './check.ts';
 
 interface NewCopyInputs extends PostgresInstallation {
   readonly paths: ClusterPaths;
-  readonly state: ClusterState;
+  readonly state: UpgradingState;
   /** The members on this machine. */
   readonly ids: readonly MemberId[];
   readonly settings: Settings;
@@ -38,7 +33,7 @@ export async function checkNewCopy(
   operatorSettings: PostgresSettings,
   signal: AbortSignal,
 ): Promise<readonly string[]> {
-  const upgrade = state.upgrade!;
+  const { upgrade } = state;
   const installation =
     provider.version.major === upgrade.to ? { provider, account } : await findInstallationWithTools(paths, upgrade);
   await requireAcceptedSettings(installation, state, operatorSettings);
@@ -54,8 +49,8 @@ export async function checkNewCopy(
     },
   });
   const source = preferSuperuser(endpoint, secrets());
-  const [size] = await queryRows(source, SIZE_SQL);
-  await requireDiskSpace(paths.members, ids.length, Number(size!['bytes']));
+  const size = getFirstRow(await queryRows(source, SIZE_SQL));
+  await requireDiskSpace(paths.members, ids.length, Number(size['bytes']));
   const options = { ...installation, operatorSettings, signal, method: 'standby-cluster' } as const;
   return await requireCompatibleInstallation(source, options, () => undefined, Error);
 }

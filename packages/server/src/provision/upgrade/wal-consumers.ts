@@ -1,9 +1,9 @@
 // Names the outside users of the cluster's WAL. pg_upgrade drops physical slots and changes the system identifier, so
 // none of them continues by itself.
 
-import { type ClusterState, parseAnyApplicationName, standbyClusterSlotName } from '@understudy/core/cluster';
-import { MANAGED_SLOT_PREFIX } from '@understudy/core/failover';
-import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { parseAnyApplicationName, standbyClusterSlotName } from '@understudy/core/cluster';
+import { MANAGED_SLOT_PREFIX, type UpgradingState } from '@understudy/core/failover';
+import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 
 const QUERY_TIMEOUT_MS = 30_000;
 
@@ -18,25 +18,23 @@ const CONSUMERS_SQL = `SELECT 'slot' AS kind, slot_name::text AS name FROM pg_re
 
 /** Asks every member with the login of `primary`. Returns a warning with the next step for each kind of consumer. */
 export async function describeWalConsumers(
-  { members, upgrade }: ClusterState,
+  { members, upgrade }: UpgradingState,
   primary: Endpoint,
 ): Promise<readonly string[]> {
   const results = await Promise.all(
     Object.values(members).map(({ host, port }) =>
-      withConnection({ ...primary, host, port }, { timeoutMs: QUERY_TIMEOUT_MS }, server =>
-        server.query(CONSUMERS_SQL),
-      ),
+      queryOnce<'name'>({ ...primary, host, port }, { timeoutMs: QUERY_TIMEOUT_MS }, CONSUMERS_SQL),
     ),
   );
-  const rows = results.flat(2).filter(({ name }) => !name!.startsWith(MANAGED_SLOT_PREFIX));
+  const rows = results.flat(2).filter(({ name }) => !name.startsWith(MANAGED_SLOT_PREFIX));
   const list = (kind: string, matches: (name: string) => boolean = () => true): string =>
-    [...new Set(rows.flatMap(row => (row['kind'] === kind ? row['name']! : [])))].filter(matches).sort().join(', ');
+    [...new Set(rows.flatMap(row => (row['kind'] === kind ? row.name : [])))].filter(matches).sort().join(', ');
   const isStandbyCluster = (name: string): boolean => name.startsWith(standbyClusterSlotName(''));
   const standbys = list('slot', isStandbyCluster);
   const slots = list('slot', name => !isStandbyCluster(name));
   const streams = list('stream', name => parseAnyApplicationName(name) === null);
   const archivers = list('archiver');
-  const { to } = upgrade!;
+  const { to } = upgrade;
   const restart = `A standby server then needs a new copy. A backup tool, such as pg_receivewal or Barman, needs the programs of PostgreSQL ${to}, a new directory and a new base backup.`;
   return [
     standbys &&

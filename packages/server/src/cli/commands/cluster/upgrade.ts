@@ -125,15 +125,14 @@ async function awaitOutcome(
     if (status.standby && step === 'cancelled' && pending.length === 0) return upgrade;
     if (isLimited || (status.ready && !failure)) stallTimeout = new StallTimeout(performance.now());
     // A cluster that went back has often done so because it lost a machine.
-    else if (step !== 'upgraded' && status.verdict !== 'no-primary' && isOnlyWaitingForLostMembers(status))
+    else if (step !== 'upgraded' && status.verdict !== 'no-primary' && isOnlyWaitingForLostMembers(status, upgrade))
       return upgrade;
     else if (stallTimeout.hasStalled(status, performance.now()))
       return failure && failure.step !== step ? upgrade : giveUp(failure?.why ?? status.summary);
   }
 }
 
-function isOnlyWaitingForLostMembers({ members, majorUpgrade }: StatusDocument): boolean {
-  const { pending, step } = majorUpgrade!;
+function isOnlyWaitingForLostMembers({ members }: StatusDocument, { pending, step }: MajorUpgradeStatus): boolean {
   const isAsExpected = ({ id, state }: MemberStatus) => state === (pending.includes(id) ? 'unreachable' : 'running');
   return step !== 'confirmed' && pending.length > 0 && members.every(isAsExpected);
 }
