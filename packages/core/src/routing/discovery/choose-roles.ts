@@ -100,14 +100,16 @@ export function choosePrimary(
   succession: Succession,
 ): PrimaryChoice {
   const writable = servers.filter(isWritable);
-  if (writable.length === 0) return { server: null, reason: 'no server says that it is one' };
+  const [first] = writable;
+  if (first === undefined) return { server: null, reason: 'no server says that it is one' };
   const leader = writable.find(({ isLeader }) => isLeader);
-  const isBehindLeader = (other: Incumbent | DiscoveredServer | null): boolean =>
+  const isBehind = (other: Incumbent | DiscoveredServer | null, { run, report }: DiscoveredServer): boolean =>
     other === null ||
-    other.run === leader!.run ||
-    (isSameCluster(other.report, leader!.report) && other.report.timeline < leader!.report.timeline);
-  if (leader !== undefined && [incumbent, ...writable].every(isBehindLeader)) return { server: leader };
-  if (incumbent === null) return chooseFirstPrimary(writable, servers);
+    other.run === run ||
+    (isSameCluster(other.report, report) && other.report.timeline < report.timeline);
+  if (leader !== undefined && [incumbent, ...writable].every(other => isBehind(other, leader)))
+    return { server: leader };
+  if (incumbent === null) return chooseFirstPrimary(first, writable, servers);
   const deposed = writable.filter(
     ({ report }) => succession.timeline !== null && report.timeline === incumbent.report.timeline,
   );
@@ -134,12 +136,12 @@ export function choosePrimary(
       : others.filter(
           ({ isRival, report }) => (!isRival || isJoined(report)) && isSameCluster(report, incumbent.report),
         );
-  if (successors.length === 1) return { server: successors[0]! };
   if (successors.length > 1) return { server: null, reason: `${listIds(successors)} accept writes at the same time` };
+  if (successors[0]) return { server: successors[0] };
   const [other] = others;
   const why =
     other === undefined
-      ? `${writable[0]!.id} accepts writes, but is a former primary`
+      ? `${first.id} accepts writes, but is a former primary`
       : `${other.id} accepts writes, but may be a separate database`;
   return { server: null, reason: `${incumbent.id} is gone; ${why}` };
 }
@@ -170,11 +172,11 @@ export function findSettledPrimary(
 }
 
 function chooseFirstPrimary(
+  server: DiscoveredServer,
   writable: readonly DiscoveredServer[],
   servers: readonly DiscoveredServer[],
 ): PrimaryChoice {
   if (writable.length > 1) return { server: null, reason: `${listIds(writable)} accept writes at the same time` };
-  const server = writable[0]!;
   const replicas = servers.filter(each => !isWritable(each));
   const isFollowed = replicas.length > 0 && replicas.every(({ report }) => report.timeline === server.report.timeline);
   return !server.isRival || isFollowed

@@ -50,14 +50,14 @@ interface DiscoveryFacts {
 export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterStatus {
   const { topology, incumbent, servers } = facts;
   const { term, primary } = topology;
-  const primaryRun = primary.kind === 'open' ? incumbent!.run : null;
+  const writer = primary.kind === 'open' ? incumbent : null;
   const alarms: ExternalClusterStatus['alarms'][number][] = [];
   if (primary.kind === 'absent')
     alarms.push({ code: 'no-primary', member: '', message: `There is no primary: ${primary.reason}.` });
   const writable = servers.filter(({ report }) => report.role === 'primary');
   if (writable.length > 1) {
     const ids = writable.map(({ id }) => id).join(' and ');
-    const outcome = primaryRun === null ? 'Writes wait' : `Writes stay on ${incumbent!.id}`;
+    const outcome = writer === null ? 'Writes wait' : `Writes stay on ${writer.id}`;
     const message = `${ids} accept writes at the same time. ${outcome}. Stop the wrong one, or restart the router without its address.`;
     alarms.push({ code: 'several-primaries', member: '', message });
   }
@@ -85,11 +85,11 @@ export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterS
       alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
     const routable = topology.replicas.find(each => each.id === id);
     const servesReads = obstacle === null && routable !== undefined;
-    const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
+    const primaryLsn = writer === null ? null : writer.report.lsn;
     return {
       id,
       addresses,
-      role: isReplica ? 'replica' : run === primaryRun ? 'primary' : 'none',
+      role: isReplica ? 'replica' : run === writer?.run ? 'primary' : 'none',
       timeline: report.timeline,
       lagBytes:
         routable?.timeline === incumbent?.report.timeline && primaryLsn !== null && report.lsn !== null
@@ -99,5 +99,5 @@ export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterS
       hasFeedback: report.hasFeedback,
     };
   });
-  return { term, primary: primaryRun === null ? null : incumbent!.id, servers: statuses, alarms };
+  return { term, primary: writer === null ? null : writer.id, servers: statuses, alarms };
 }

@@ -24,6 +24,7 @@ import { beginUpstreamCheck, reviseTimelineCheck, reviseUpstreamCheck, type Upst
 export type ReachedServers = ReadonlyMap<string, string | null>;
 
 interface KnownServer extends TimedReport {
+  readonly run: string;
   report: ServerRoleReport;
   id: string;
   /** By configured address, the IP address at which the server was reached. */
@@ -40,6 +41,7 @@ interface KnownServer extends TimedReport {
 }
 
 interface KnownAddress {
+  readonly key: string;
   readonly address: MemberAddress;
   /** The most servers that the address has led to at once. */
   maxServers: number;
@@ -117,12 +119,22 @@ export class TopologyDiscovery {
 
   /** Returns how to connect to a server, or null if it is unreachable or no address leads to it. */
   findServer(run: string): RoutableServer | null {
-    return this.#servers.has(run) ? this.#toRoutableServer(run) : null;
+    const server = this.#servers.get(run);
+    return server ? this.#toRoutableServer(server) : null;
   }
 
   /** Returns the runs that an address is known to lead to. */
   listRunsAt(address: string): readonly string[] {
-    return [...this.#servers].flatMap(([run, { routes }]) => (routes.has(address) ? [run] : []));
+    return this.#listServersAt(address).map(({ run }) => run);
+  }
+
+  #listServersAt(address: string): KnownServer[] {
+    return [...this.#servers.values()].filter(({ routes }) => routes.has(address));
+  }
+
+  /** Returns the addresses that lead to a server, in the configured order. */
+  #listAddressesOf({ routes }: KnownServer): KnownAddress[] {
+    return [...this.#addresses.values()].filter(({ key }) => routes.has(key));
   }
 
   /**
@@ -131,12 +143,11 @@ export class TopologyDiscovery {
    */
   listUnreached(address: string, reached: ReachedServers): readonly string[] {
     const ips = new Set(reached.values());
-    return this.listRunsAt(address).filter(run => {
-      const { report, routes } = this.#servers.get(run)!;
-      return (
-        !reached.has(run) && (report.role === 'primary' || routes.size > 1 || ips.has(routes.get(address) ?? null))
-      );
-    });
+    return this.#listServersAt(address)
+      .filter(
+        ({ report, routes }) => report.role === 'primary' || routes.size > 1 || ips.has(routes.get(address) ?? null),
+      )
+      .flatMap(({ run }) => (reached.has(run) ? [] : run));
   }
 
   /** Replaces the list of addresses. */
@@ -145,11 +156,11 @@ export class TopologyDiscovery {
     this.#addresses = new Map(
       addresses.map(address => {
         const key = formatAddress(address);
-        return [key, { maxServers: 1, rivalTimeline: null, failure: null, ...previous.get(key), address }];
+        return [key, { maxServers: 1, rivalTimeline: null, failure: null, ...previous.get(key), key, address }];
       }),
     );
     for (const key of previous.keys())
-      if (!this.#addresses.has(key)) for (const run of this.listRunsAt(key)) this.#removeRoute(run, key);
+      if (!this.#addresses.has(key)) for (const server of this.#listServersAt(key)) this.#removeRoute(server, key);
     this.#update();
   }
 
@@ -167,6 +178,7 @@ export class TopologyDiscovery {
     if (run === this.#incumbent?.run) this.#isIncumbentDisplaced = false;
     const server = this.#servers.get(run) ?? {
       ...timed,
+      run,
       id: this.#chooseId(address, run),
       routes: new Map(),
       upstream: beginUpstreamCheck(timed.answeredAtMs),
@@ -194,31 +206,29 @@ export class TopologyDiscovery {
     if (known.resolution?.ips !== ips) known.resolution = { ips, changesMs };
     const rotates = this.#nowMs - (known.resolution.changesMs[ROTATION.changes - 1] ?? -Infinity) < ROTATION.ms;
     const unreached = this.listUnreached(address, reached);
-    for (const run of this.listRunsAt(address)) {
-      const server = this.#servers.get(run)!;
+    for (const server of this.#listServersAt(address)) {
+      const { run } = server;
       server.missedSinceMs = reached.has(run) ? undefined : (server.missedSinceMs ?? this.#nowMs);
       const missedMs = this.#nowMs - (server.missedSinceMs ?? this.#nowMs);
       if (!unreached.includes(run) && missedMs < (rotates ? ROTATION.ms : MOVED_NAME_MS)) continue;
-      if (this.#isDisplacedBy(run, reached)) this.#isIncumbentDisplaced = true;
-      else this.#removeRoute(run, address);
+      if (this.#isDisplacedBy(server, reached)) this.#isIncumbentDisplaced = true;
+      else this.#removeRoute(server, address);
     }
     known.maxServers = Math.max(known.maxServers, reached.size);
-    const runs = this.listRunsAt(address);
-    if (runs.length > 0 && runs.every(run => this.#servers.get(run)!.report.role === 'replica'))
-      known.rivalTimeline = null;
+    const servers = this.#listServersAt(address);
+    if (servers.length > 0 && servers.every(({ report }) => report.role === 'replica')) known.rivalTimeline = null;
     // `routing.roleReplicas` names a replica by its address.
-    const only = runs.length === 1 && known.maxServers === 1 ? this.#servers.get(runs[0]!) : undefined;
+    const only = servers.length === 1 && known.maxServers === 1 ? servers[0] : undefined;
     if (only?.report.role === 'replica' && only.id.startsWith(`${address}#`) && this.#chooseId(address, '') === address)
       only.id = address;
     if (this.#incumbent !== null && reached.has(this.#incumbent.run)) {
-      if (this.#isWriterAddress(address, this.#incumbent.run)) this.#incumbent.writerAddresses.add(address);
+      if (this.#isWriterAddress(known, this.#incumbent.run)) this.#incumbent.writerAddresses.add(address);
       else this.#incumbent.writerAddresses.delete(address);
     }
     this.#update();
   }
 
-  #isDisplacedBy(run: string, reached: ReachedServers): boolean {
-    const { routes, report } = this.#servers.get(run)!;
+  #isDisplacedBy({ run, routes, report }: KnownServer, reached: ReachedServers): boolean {
     const isDeposed = (other?: ServerRoleReport): boolean =>
       other?.role === 'primary' && other.timeline < report.timeline && isSameCluster(other, report);
     const isLastRoute = run === this.#incumbent?.run && routes.size === 1;
@@ -260,22 +270,19 @@ export class TopologyDiscovery {
       if (other.writableSinceMs < askedAtMs && (isIncumbent || this.#topology.primary.kind === 'absent')) {
         remember(this.#rivalRuns, otherRun);
         if (otherRun !== incumbent?.run)
-          for (const address of other.routes.keys())
-            this.#addresses.get(address)!.rivalTimeline = other.report.timeline;
+          for (const known of this.#listAddressesOf(other)) known.rivalTimeline = other.report.timeline;
       }
       if (other.report.role !== 'replica' || other.answeredAtMs >= askedAtMs) continue;
       if (isIncumbent) for (const address of other.routes.keys()) incumbent.writerAddresses.delete(address);
     }
   }
 
-  #isWriterAddress(address: string, primaryRun: string): boolean {
-    const { maxServers, rivalTimeline } = this.#addresses.get(address)!;
+  #isWriterAddress({ key, maxServers, rivalTimeline }: KnownAddress, primaryRun: string): boolean {
     const hasRival = rivalTimeline !== null && rivalTimeline >= this.#servers.get(primaryRun)!.report.timeline;
-    return maxServers === 1 && !hasRival && this.listRunsAt(address).every(run => run === primaryRun);
+    return maxServers === 1 && !hasRival && this.listRunsAt(key).every(run => run === primaryRun);
   }
 
-  #removeRoute(run: string, address: string): void {
-    const { routes } = this.#servers.get(run)!;
+  #removeRoute({ run, routes }: KnownServer, address: string): void {
     routes.delete(address);
     if (routes.size === 0) this.#servers.delete(run);
   }
@@ -289,31 +296,27 @@ export class TopologyDiscovery {
     return id;
   }
 
-  #listServers(): DiscoveredServer[] {
-    const order = [...this.#addresses.keys()];
-    const servers = [...this.#servers].map(([run, { id, routes, report, upstream }]) => {
-      const addresses = order.filter(address => routes.has(address));
-      const isRival =
-        this.#rivalRuns.has(run) ||
-        addresses.some(each => this.#addresses.get(each)!.rivalTimeline === report.timeline);
-      const isLeader = addresses.some(each => this.#addresses.get(each)!.address.isLeader);
+  #listServers(): (DiscoveredServer & { readonly known: KnownServer })[] {
+    const inAddressOrder = new Set([...this.#addresses.keys()].flatMap(key => this.#listServersAt(key)));
+    return [...inAddressOrder].map(known => {
+      const { run, id, report, upstream } = known;
+      const addresses = this.#listAddressesOf(known);
       return {
+        known,
         run,
         id,
-        addresses,
-        isLeader,
-        withoutReads: addresses.some(each => this.#addresses.get(each)!.address.withoutReads),
+        addresses: addresses.map(({ key }) => key),
+        isLeader: addresses.some(({ address }) => address.isLeader),
+        withoutReads: addresses.some(({ address }) => address.withoutReads),
         report,
         upstream: upstream.kind,
-        isRival,
+        isRival: this.#rivalRuns.has(run) || addresses.some(({ rivalTimeline }) => rivalTimeline === report.timeline),
         isRetired: this.#retiredRuns.has(run),
       };
     });
-    return servers.sort((a, b) => order.indexOf(a.addresses[0]!) - order.indexOf(b.addresses[0]!));
   }
 
-  #toRoutableServer(run: string): RoutableServer {
-    const { id, routes, report } = this.#servers.get(run)!;
+  #toRoutableServer({ run, id, routes, report }: KnownServer): RoutableServer {
     // The address with the fewest servers needs the fewest attempts.
     const [{ address, maxServers }, ip] = [...routes]
       .map(([key, each]) => [this.#addresses.get(key)!, each] as const)
@@ -333,10 +336,10 @@ export class TopologyDiscovery {
   #choosePrimary(): PrimaryChoice {
     if (this.#isStarting) return { server: null, reason: NO_ANSWER_YET };
     const [servers, incumbent] = [this.#listServers(), this.#incumbent];
-    if (this.#isIncumbentDisplaced && this.#servers.has(incumbent!.run))
+    if (incumbent !== null && this.#isIncumbentDisplaced && this.#servers.has(incumbent.run))
       return {
         server: null,
-        reason: `the address of ${incumbent!.id} now leads to a former primary, but both accept writes`,
+        reason: `the address of ${incumbent.id} now leads to a former primary, but both accept writes`,
       };
     const silentCount = [...this.#addresses.keys()].filter(address => this.listRunsAt(address).length === 0).length;
     const succession = { timeline: this.#deposingTimeline, silentCount };
@@ -353,14 +356,13 @@ export class TopologyDiscovery {
     this.#rivalRuns.clear();
     for (const [key, { address, failure }] of this.#addresses) {
       const maxServers = Math.max(1, this.listRunsAt(key).length);
-      this.#addresses.set(key, { address, failure, maxServers, rivalTimeline: null });
+      this.#addresses.set(key, { key, address, failure, maxServers, rivalTimeline: null });
     }
     for (const server of this.#servers.values()) {
       server.upstream = beginUpstreamCheck(this.#nowMs);
       server.id = '';
     }
-    for (const { run, addresses } of this.#listServers())
-      this.#servers.get(run)!.id = this.#chooseId(addresses[0]!, '');
+    for (const { known, addresses } of this.#listServers()) known.id = this.#chooseId(addresses[0]!, '');
   }
 
   #update(): void {
@@ -368,17 +370,17 @@ export class TopologyDiscovery {
     const wasDeposed = this.#deposingTimeline !== null;
     this.#deposingTimeline = previous && findDeposingTimeline(this.#listServers(), previous, this.#deposingTimeline);
     const choice = this.#choosePrimary();
-    const isNewTerm = choice.server !== null && choice.server.run !== previous?.run;
+    const next = choice.server && this.#servers.get(choice.server.run)!;
+    const isNewTerm = next !== null && next.run !== previous?.run;
     let { externalRestart, generation = 0 } = this.#topology;
     if (isNewTerm && previous !== null) {
-      const next = this.#servers.get(choice.server.run)!;
       externalRestart = detectExternalRestart(this.#topology.term, previous, next);
       if (!continuesHistory(previous, next, next.nextXidAsReplica !== undefined)) {
         generation += 1;
         this.#forgetConclusions();
       }
     }
-    if (choice.server !== null) this.#makeIncumbent(choice.server);
+    if (next !== null) this.#makeIncumbent(next);
     this.#reviseUpstreamChecks();
     const servers = this.#listServers();
     const replicas = servers.filter(
@@ -388,12 +390,12 @@ export class TopologyDiscovery {
         findReplicaObstacle(server, servers, this.#incumbent) === null &&
         !this.#isPending(server),
     );
-    const firstOpenXid = choice.server === null ? undefined : this.#servers.get(choice.server.run)!.nextXidAsReplica;
+    const firstOpenXid = next?.nextXidAsReplica;
     const topology: Topology = {
       // A new term also ends the statements that still run on a deposed primary.
       term: this.#topology.term + Number(isNewTerm || (!wasDeposed && this.#deposingTimeline !== null)),
       primary: this.#toPrimaryState(choice),
-      replicas: replicas.map(({ run }) => this.#toRoutableServer(run)),
+      replicas: replicas.map(({ known }) => this.#toRoutableServer(known)),
       history: [],
       ...(generation > 0 && { generation }),
       ...(this.#incumbent?.firstLsn ? { maxForkLsn: this.#incumbent.firstLsn } : {}),
@@ -427,7 +429,9 @@ export class TopologyDiscovery {
     }
   }
 
-  #makeIncumbent({ run, report, addresses }: DiscoveredServer): void {
+  #makeIncumbent(primary: KnownServer): void {
+    const { run, id, report, askedAtMs, answeredAtMs } = primary;
+    const addresses = this.#listAddressesOf(primary);
     this.#isIncumbentDisplaced = false;
     let writerAddresses = this.#incumbent?.writerAddresses;
     if (writerAddresses === undefined || run !== this.#incumbent?.run) {
@@ -435,10 +439,9 @@ export class TopologyDiscovery {
       this.#rivalRuns.delete(run);
       for (const server of this.#servers.values()) server.timelineCheck = undefined;
       if (this.#incumbent !== null) remember(this.#retiredRuns, this.#incumbent.run);
-      for (const address of addresses) this.#addresses.get(address)!.rivalTimeline = null;
-      writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)));
+      for (const address of addresses) address.rivalTimeline = null;
+      writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)).map(({ key }) => key));
     }
-    const { id, askedAtMs, answeredAtMs } = this.#servers.get(run)!;
     this.#incumbent = {
       run,
       id,
@@ -446,9 +449,9 @@ export class TopologyDiscovery {
       askedAtMs,
       answeredAtMs,
       writerAddresses,
-      ownAddresses: addresses.filter(address => this.#addresses.get(address)!.maxServers === 1),
+      ownAddresses: addresses.filter(({ maxServers }) => maxServers === 1).map(({ key }) => key),
       firstLsn: run === this.#incumbent?.run ? this.#incumbent.firstLsn : report.lsn,
-      server: this.#toRoutableServer(run),
+      server: this.#toRoutableServer(primary),
     };
   }
 
@@ -481,8 +484,8 @@ export class TopologyDiscovery {
 }
 
 function remember(runs: Set<string>, run: string): void {
-  runs.add(run);
-  if (runs.size > MAX_REMEMBERED_RUNS) runs.delete(runs.values().next().value!);
+  const [oldest = run] = runs;
+  if (runs.add(run).size > MAX_REMEMBERED_RUNS) runs.delete(oldest);
 }
 
 /** Serializes a topology so that two topologies can be compared for equality. */
