@@ -59,21 +59,17 @@ function restrictCandidates(
 
   const reservedIds = new Set(roleReplicas.values());
   const own = view.candidates.filter(replica => replica.server.id === roleReplicas.get(role) && isWorking(replica));
-  let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.has(server.id));
+  const allowed = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.has(server.id));
   // An export does not turn to a further replica while its own is slow, because a failover may need that one.
   const isConfined = isExport && hasFallback;
-  if (isConfined)
-    candidates = keepReportReplicas(
-      candidates,
-      replica => replica !== view.primary && !replica.server.applyDelayMs && replica.server.weight > 0,
-    );
-  const others = candidates.filter(({ server }) => server.id !== avoidedReplicaId);
-  if (own.length === 0 && (others.length > 0 || hasFallback)) candidates = others;
+  const takesExports = (replica: ReplicaState): boolean =>
+    replica !== view.primary && !replica.server.applyDelayMs && replica.server.weight > 0;
+  const confined = isConfined ? keepReportReplicas(allowed, takesExports) : allowed;
+  const others = confined.filter(({ server }) => server.id !== avoidedReplicaId);
+  const eligible = own.length === 0 && (others.length > 0 || hasFallback) ? others : confined;
   const isReport = isLong || roleReplicas.has(role);
-  if (isReport && !isConfined) {
-    const chosen = keepReportReplicas(candidates, isWorking);
-    if (chosen.some(replica => hasFallback || nowMs >= replica.ejectedUntilMs)) candidates = chosen;
-  }
+  const forReports = isReport && !isConfined ? keepReportReplicas(eligible, isWorking) : null;
+  const candidates = forReports?.some(each => hasFallback || nowMs >= each.ejectedUntilMs) ? forReports : eligible;
   return {
     ...view,
     candidates,
