@@ -1,7 +1,13 @@
 // Finds what is missing from an archive, from its listing alone.
 
 import { formatLsn } from '../cluster/index.ts';
-import { type ArchiveListing, isBackupOnTimelineHistory, listTimelines, planRecovery } from './recovery-plan.ts';
+import {
+  type ArchiveListing,
+  findWalEnd,
+  isBackupOnTimelineHistory,
+  listTimelines,
+  planRecovery,
+} from './recovery-plan.ts';
 
 /**
  * Returns why some moment since the oldest base backup cannot be restored, as clauses without a final period. The
@@ -39,7 +45,6 @@ function findGapsInHistory(listing: ArchiveListing, timeline: number): readonly 
       if (backup.timeline === position?.timeline && backup.endLsn > position.lsn) return [];
       const result = planRecovery({ ...listing, wal, histories, backups: [backup] }, { kind: 'newest' });
       if (!result.ok) return [`WAL from the time of the base backup ${backup.id} is missing`];
-      const { endLsn } = result.plan.segments.at(-1)!.parts.at(-1)!;
-      return result.plan.endsAtGap ? [`WAL is missing after ${formatLsn(endLsn)}`] : [];
+      return result.plan.endsAtGap ? [`WAL is missing after ${formatLsn(findWalEnd(result.plan))}`] : [];
     });
 }

@@ -61,6 +61,8 @@ export interface RecoverySegment {
   readonly name: string;
   readonly startLsn: Lsn;
   readonly parts: readonly WalArchiveObject[];
+  /** The last of `parts`, with which the segment's archived WAL ends. */
+  readonly lastPart: WalArchiveObject;
 }
 
 /** A base backup and the WAL that can be replayed on it. */
@@ -147,7 +149,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
 
 /** Returns the LSN at which a source's WAL ends. */
 export function findWalEnd({ segments }: Pick<RecoverySource, 'segments'>): Lsn {
-  return segments.at(-1)!.parts.at(-1)!.endLsn;
+  return segments.at(-1)!.lastPart.endLsn;
 }
 
 /** Returns the sources that lead to `stopLsn`, or to the end of the archive if that is null. The newest comes first. */
@@ -229,10 +231,10 @@ export function collectSegments(
     )!;
     const name = walSegmentName(source.timeline, startLsn, segmentBytes);
     const parts = findContiguousWalRanges(bySegment.get(name) ?? [], startLsn);
-    const segment = parts.length > 0 ? { name, startLsn, parts } : null;
-    if (segment) segments.push(segment);
-    if (!segment || segment.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
-      const walEndLsn = segment?.parts.at(-1)?.endLsn ?? startLsn;
+    const lastPart = parts.at(-1);
+    if (lastPart) segments.push({ name, startLsn, parts, lastPart });
+    const walEndLsn = lastPart?.endLsn ?? startLsn;
+    if (walEndLsn < startLsn + BigInt(segmentBytes)) {
       const endsBeforeArchivedPosition = position?.timeline === timeline && walEndLsn < position.lsn;
       const hasLaterWal = timelinePath.some(({ timeline: id, endLsn }) =>
         wal.some(

@@ -234,8 +234,8 @@ export class Archive {
    * method looks up the merged objects, which cover at least the same range. Throws `archive-missing` if the range
    * cannot be found.
    */
-  async readSegment({ startLsn, parts }: RecoverySegment): Promise<Buffer> {
-    const { timeline, endLsn } = parts.at(-1)!;
+  async readSegment({ startLsn, parts, lastPart }: RecoverySegment): Promise<Buffer> {
+    const { timeline, endLsn } = lastPart;
     for (let attempt = 1, currentParts = parts; ; attempt += 1) {
       // Never accept less WAL than the original listing had.
       const content =
@@ -243,7 +243,7 @@ export class Archive {
       // Never return more either: a restore that found no commit after its target replays all that it gets.
       if (content !== null) return content.fill(0, Number(endLsn - startLsn));
       if (attempt === MAX_LISTING_ATTEMPTS)
-        throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
+        throw new ArchiveError('archive-missing', `${lastPart.name} is missing in ${this.storage.displayName}`);
       const listed = await this.listWal(timeline);
       currentParts = findContiguousWalRanges(
         listed.filter(part => walSegmentStart(part.startLsn, this.owner.segmentBytes) === startLsn),
@@ -254,12 +254,14 @@ export class Archive {
 
   /** Reads the parts into a zero-padded segment. Returns null if a part no longer exists. */
   async #assembleSegment(startLsn: Lsn, parts: readonly WalArchiveObject[]): Promise<Buffer | null> {
-    const compressed = await Promise.all(parts.map(({ name }) => this.storage.read(name)));
+    const compressed = await Promise.all(
+      parts.map(async object => ({ object, content: await this.storage.read(object.name) })),
+    );
     const segment = Buffer.alloc(this.owner.segmentBytes);
-    for (const [i, content] of compressed.entries()) {
+    for (const { object, content } of compressed) {
       if (content === null) return null;
-      const part = await unpackWal(parts[i]!, content);
-      part.copy(segment, Number(parts[i]!.startLsn - startLsn));
+      const part = await unpackWal(object, content);
+      part.copy(segment, Number(object.startLsn - startLsn));
       freeBuffer(part.buffer);
     }
     return segment;
@@ -422,9 +424,10 @@ export class Archive {
     ]);
     const histories = new Map(files.filter(([, history]) => history.length > 0));
     // History files have no checksum. The position repeats those of its own past, and cannot be truncated unnoticed.
-    for (const [i, { timeline }] of (position ? [...position.history, position] : []).entries())
-      if (i > 0 && (timeline === position!.timeline || files.some(([id]) => id === timeline)))
-        histories.set(timeline, position!.history.slice(0, i));
+    if (position)
+      for (const [i, { timeline }] of [...position.history, position].entries())
+        if (i > 0 && (timeline === position.timeline || files.some(([id]) => id === timeline)))
+          histories.set(timeline, position.history.slice(0, i));
     return { segmentBytes: this.owner.segmentBytes, histories, inPlaceRestores, position };
   }
 

@@ -95,7 +95,7 @@ export class BackupScheduler {
     'oldestAtMs' | 'backups' | 'lastBackupAtMs' | 'provenAtMs' | 'testRestoreSkipped' | 'runningBackup'
   > {
     const { intact = [], usable = [] } = position ? assessInventory(this.#inventory, position) : {};
-    const oldest = usable.find(({ endedAtMs }) => endedAtMs <= position!.atMs) ?? usable.at(-1);
+    const oldest = usable.find(({ endedAtMs }) => position && endedAtMs <= position.atMs) ?? usable.at(-1);
     return {
       oldestAtMs: oldest?.endedAtMs ?? null,
       backups: this.#inventory.backups.length,

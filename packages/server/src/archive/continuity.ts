@@ -16,7 +16,7 @@ import { formatLsn, isWalAncestor, minLsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { nullIfMissing, syncDirectory } from '@understudy/os';
 import { constants, open, readFile, realpath, stat } from '@understudy/os/fs';
-import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { Archive } from './archive.ts';
 import { ArchiveError, nullIfDamaged } from './storage/storage.ts';
 import type { ServerIdentityAndWalPosition } from './wal-session.ts';
@@ -120,18 +120,16 @@ export async function assertArchiveIsServersPast(
     objects.filter(object => walSegmentStart(object.startLsn, segmentBytes) === startLsn),
     startLsn,
   );
-  if (parts.length === 0) return;
-  const endLsn = minLsn(range.endLsn, parts.at(-1)!.endLsn);
+  const lastPart = parts.at(-1);
+  if (lastPart === undefined) return;
+  const endLsn = minLsn(range.endLsn, lastPart.endLsn);
   const bytes = Number(endLsn - startLsn);
   const name = walSegmentName(range.serverTimeline, startLsn, segmentBytes);
-  const [rows] = await withConnection(endpoint, { timeoutMs: DIGEST_TIMEOUT_MS, signal }, connection =>
-    connection.query(
-      `SELECT pg_catalog.encode(pg_catalog.sha256(pg_catalog.pg_read_binary_file('pg_wal/${name}', 0, ${bytes}, true)), 'hex') AS digest`,
-    ),
-  );
+  const sql = `SELECT pg_catalog.encode(pg_catalog.sha256(pg_catalog.pg_read_binary_file('pg_wal/${name}', 0, ${bytes}, true)), 'hex') AS digest`;
+  const [rows] = await queryOnce(endpoint, { timeoutMs: DIGEST_TIMEOUT_MS, signal }, sql);
   const serverDigest = rows?.[0]?.['digest'] ?? null;
   if (serverDigest === null) return;
-  const archived = await archive.readSegment({ name, startLsn, parts }).catch(nullIfDamaged);
+  const archived = await archive.readSegment({ name, startLsn, parts, lastPart }).catch(nullIfDamaged);
   if (archived === null) {
     const damage = await archive.readDamageRecord();
     const walNames = [...new Set([...damage.walNames, ...parts.map(part => part.name)])];

@@ -1,14 +1,14 @@
 // Helpers for a recovery plan. One estimates the disk space that the restore needs, and one formats the error for a gap
 // in the archived WAL.
 
-import type { RecoverySource } from '@understudy/core/archive';
+import { findWalEnd, type RecoverySource } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 import { REPLAY_WINDOW_BYTES } from './bounded-replay.ts';
 
 /** Returns the error message for a plan that ends at a gap in the WAL. The message has no final period. */
-export function formatWalGapError({ segments }: RecoverySource): string {
-  const end = formatLsn(segments.at(-1)!.parts.at(-1)!.endLsn);
+export function formatWalGapError(source: RecoverySource): string {
+  const end = formatLsn(findWalEnd(source));
   return `WAL is missing in the archive after ${end}; you can only go back to moments before that, or after the next base backup`;
 }
 

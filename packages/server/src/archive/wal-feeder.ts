@@ -152,12 +152,13 @@ export class RecoveryWalFeeder {
     const order = new Set([...readFirst, ...this.#segments.keys()]).values();
     const worker = async (): Promise<void> => {
       for (const i of order) {
+        const segment = this.#segments[i]!;
         try {
           if (!readFirst.includes(i)) await this.#waitForRoom(i, signal);
           signal.throwIfAborted();
-          await this.#fetchSegmentAt(i);
+          await this.#fetchSegmentAt(i, segment);
         } catch (error) {
-          return await onFailure(this.#segments[i]!, error);
+          return await onFailure(segment, error);
         }
       }
     };
@@ -173,8 +174,7 @@ export class RecoveryWalFeeder {
       while (!(await exists(join(this.#spoolDirectory, 'taken', earlier.name)))) await abortableSleep(POLL_MS, signal);
   }
 
-  async #fetchSegmentAt(i: number): Promise<void> {
-    const segment = this.#segments[i]!;
+  async #fetchSegmentAt(i: number, segment: RecoverySegment): Promise<void> {
     const rewritten = await clearTablespaceLocations(
       await this.#archive.readSegment(segment),
       () => this.#readSegmentAt(i - 1),

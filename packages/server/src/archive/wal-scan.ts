@@ -53,7 +53,7 @@ async function* readArchivedRecords(
   fromLsn: Lsn,
   allSegments: readonly RecoverySegment[],
 ): AsyncGenerator<Iterable<WalRecord>> {
-  const segments = allSegments.filter(({ parts }) => parts.at(-1)!.endLsn > fromLsn);
+  const segments = allSegments.filter(({ lastPart }) => lastPart.endLsn > fromLsn);
   const reader = new WalRecordReader(fromLsn, archive.owner.segmentBytes, archive.owner.systemId);
   for (let batchStart = 0; batchStart < segments.length; batchStart += FETCH_BATCH_SIZE) {
     const batch = segments.slice(batchStart, batchStart + FETCH_BATCH_SIZE);
@@ -135,7 +135,7 @@ export async function findStopRecord(
   finder.addWalEnd(Date.now());
   const { passages, clockStep } = finder.conclude();
   for (const { failure } of passages) if (failure) throw failure;
-  if (passages.length === 1) return { ...passages[0]!, clockStep };
+  if (passages[0] && !passages[1]) return { ...passages[0], clockStep };
   const choices = passages.map(({ stopLsn }) => (stopLsn === null ? 'latest' : formatLsn(stopLsn)));
   throw new ArchiveError(
     'archive-gap',

@@ -159,7 +159,7 @@ class ClockAndLsnSamples {
   /** Returns the latest time up to which all acknowledged commits are archived, or null if there is none yet. */
   latestArchivedTimeMs(archivedLsn: Lsn): number | null {
     const lastArchivedIndex = this.#pending.findLastIndex(({ lsn }) => lsn <= archivedLsn);
-    if (lastArchivedIndex >= 0) this.#archivedUpToMs = this.#pending.splice(0, lastArchivedIndex + 1).at(-1)!.atMs;
+    for (const { atMs } of this.#pending.splice(0, lastArchivedIndex + 1)) this.#archivedUpToMs = atMs;
     return this.#archivedUpToMs;
   }
 }

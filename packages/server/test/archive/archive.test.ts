@@ -30,8 +30,8 @@ describe('an archive that is written to while it is read', () => {
     };
     await write(0, 1000);
     await write(1000, 1500);
-    const early = { name: 'x', startLsn: 0n, parts: await archive.listWal(1) };
-    const sorted = { ...early, parts: early.parts.toSorted((a, b) => Number(a.startLsn - b.startLsn)) };
+    const parts = (await archive.listWal(1)).toSorted((a, b) => Number(a.startLsn - b.startLsn));
+    const sorted = { name: 'x', startLsn: 0n, parts, lastPart: parts.at(-1)! };
     expect(sorted.parts).toHaveLength(2);
     await write(1500, 4000);
     expect(await archive.listWal(1)).toHaveLength(1);
@@ -49,9 +49,8 @@ describe('an archive that is written to while it is read', () => {
       startLsn: 0n,
       endLsn: BigInt(SEGMENT),
     };
-    await expect(archive.readSegment({ name: 'x', startLsn: 0n, parts: [gone] })).rejects.toMatchObject({
-      code: 'archive-missing',
-    });
+    const segment = { name: 'x', startLsn: 0n, parts: [gone], lastPart: gone };
+    await expect(archive.readSegment(segment)).rejects.toMatchObject({ code: 'archive-missing' });
   });
 });
 
