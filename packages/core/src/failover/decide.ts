@@ -7,7 +7,7 @@
 // - `intent` is a pending operator request.
 // - `standby` is set if the whole cluster replicates another cluster.
 
-import { isStoppedForUpgrade, type QuorumRule } from '../cluster/index.ts';
+import { isStoppedForUpgrade, type MemberReport, type MemberSpec, type QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
 import { decideSplitBrainSafeguards } from './election/fencing.ts';
@@ -53,7 +53,8 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
       ? []
       : [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
   if (view.state.paused !== null) return [...decideWhilePaused(view), ...recordProtectionGap(view)];
-  if (view.state.members[view.self] === undefined) return decideLeave(view, 'It is not a member of this cluster.');
+  const spec = view.state.members[view.self];
+  if (spec === undefined) return decideLeave(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
   if (rule === null)
@@ -68,14 +69,13 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
   if (safetyDecisions.length > 0) return safetyDecisions;
   const steps =
     rule.primary === view.self
-      ? [...recordProtectionGap(view), ...decideAsPrimary(view, rule, nowMs)]
-      : decideAsReplica(view, rule, nowMs);
-  return hasStartStalled(view) ? [...steps, createAlarmDecision('start-stalled')] : steps;
+      ? [...recordProtectionGap(view), ...decideAsPrimary(view, report, rule, nowMs)]
+      : decideAsReplica(view, spec, rule, nowMs);
+  return hasStartStalled(view, report) ? [...steps, createAlarmDecision('start-stalled')] : steps;
 }
 
 /** A replica that is consistent, and accepts no connections only because of an open transaction, has not stalled. */
-function hasStartStalled(view: AgentView): boolean {
-  const { server, noProgressMs = 0 } = getLocalMemberReport(view)!;
+function hasStartStalled(view: AgentView, { server, noProgressMs = 0 }: MemberReport): boolean {
   const timeoutMs = NO_PROGRESS_TIMEOUT_MULTIPLIER * view.config.electionTimeoutMs;
   return server.kind === 'starting' && !server.closed && noProgressMs >= timeoutMs;
 }
@@ -105,8 +105,12 @@ function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
   ];
 }
 
-function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
-  const report = getLocalMemberReport(view)!;
+function decideAsPrimary(
+  view: AgentView,
+  report: MemberReport,
+  rule: QuorumRule,
+  nowMs: number,
+): readonly AgentDecision[] {
   const server = getActivePrimary(report, rule);
   if (server === null)
     return [
@@ -123,8 +127,7 @@ function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): read
   ];
 }
 
-function decideAsReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
-  const spec = view.state.members[view.self]!;
+function decideAsReplica(view: AgentView, spec: MemberSpec, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   if (spec.lifecycle === 'leaving' && rule.established && !rule.cohort.includes(view.self))
     return decideLeave(view, 'It was asked to leave and no longer counts.');
   return [

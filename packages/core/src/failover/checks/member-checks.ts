@@ -56,8 +56,8 @@ export function planRemoveReplica(inputs: OperationInputs, id: MemberId): Operat
 }
 
 function describeRollbackWithout({ state }: OperationInputs, id: MemberId): readonly string[] {
-  if (listRollbackMembers(state).join() !== id) return [];
-  return [`A ROLLBACK BECOMES IMPOSSIBLE: ${id} has the last data of PostgreSQL ${state.upgrade!.from}.`];
+  if (!state.upgrade || listRollbackMembers(state).join() !== id) return [];
+  return [`A ROLLBACK BECOMES IMPOSSIBLE: ${id} has the last data of PostgreSQL ${state.upgrade.from}.`];
 }
 
 /** Warns if too few replicas acknowledge commits while the member `id` does not. */

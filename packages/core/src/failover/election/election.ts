@@ -233,9 +233,7 @@ function chooseWinner(
   const current = electableWithoutPrimary.filter(vote => !isSpared(view, vote.id));
   for (const voteSet of [current, electableWithoutPrimary, electable, votes]) {
     if (!hasElectionQuorum(rule, getVoterIds(voteSet))) continue;
-    const furthestWalEnd = findFurthestWalEnd(voteSet)!;
-    const mostAdvancedVotes = voteSet.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0);
-    const promotable = mostAdvancedVotes.filter(vote => vote.isPromotableNow && electable.includes(vote));
+    const promotable = listMostAdvanced(voteSet).filter(vote => vote.isPromotableNow && electable.includes(vote));
     const withFreeSpace = promotable.filter(vote => vote.hasFreeSpace);
     const winner = breakTie(view, withFreeSpace.length > 0 ? withFreeSpace : promotable);
     if (!winner) continue;
@@ -253,9 +251,7 @@ function chooseWinner(
   const lossyOutcome = chooseWinnerWithDataLoss(view, rule, votes, electable.length > 0 ? electable : allowed, nowMs);
   if (lossyOutcome) return lossyOutcome;
   if (!hasElectionQuorum(rule, getVoterIds(votes))) return { kind: 'none' };
-  const unelectableVote = votes.find(
-    vote => !electable.includes(vote) && compareWalPositions(vote.walEnd, findFurthestWalEnd(votes)!) === 0,
-  );
+  const unelectableVote = listMostAdvanced(votes).find(vote => !electable.includes(vote));
   return unelectableVote ? { kind: 'unelectable', id: unelectableVote.id } : { kind: 'none' };
 }
 
@@ -321,12 +317,7 @@ function chooseWinnerWithDataLoss(
   const furthestWalEnd = findFurthestWalEnd(promotableVotes);
   if (furthestWalEnd === null) return null;
   const requestedVote = isLossAccepted ? promotableVotes.find(vote => vote.id === intent.to) : undefined;
-  const winner =
-    requestedVote ??
-    breakTie(
-      view,
-      promotableVotes.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0),
-    )!;
+  const winner = requestedVote ?? breakTie(view, listMostAdvanced(promotableVotes))!;
   const knownLossBytes = estimateLostWalBytes(view, rule, winner.walEnd);
   const lostBytes = Math.max(knownLossBytes ?? 0, lagBytes(furthestWalEnd.lsn, winner.walEnd.lsn));
   if (!isLossAccepted && (knownLossBytes === null || knownLossBytes > view.state.durability.maxLossBytes)) return null;
@@ -334,6 +325,11 @@ function chooseWinnerWithDataLoss(
     ? `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`
     : `asynchronous durability allows the loss of ${lostBytes} bytes`;
   return { kind: 'winner', winner, lostBytes, isLossless: false, justification };
+}
+
+function listMostAdvanced(votes: readonly ElectionVote[]): readonly ElectionVote[] {
+  const furthest = findFurthestWalEnd(votes);
+  return furthest === null ? [] : votes.filter(vote => compareWalPositions(vote.walEnd, furthest) === 0);
 }
 
 /**

@@ -264,14 +264,11 @@ function asRestarted(member: RollingRestartMember): RollingRestartMember {
  */
 export function planRestartSteps(view: RollingRestartView): readonly RestartStep[] {
   const steps: RestartStep[] = [];
-  for (
-    let current = view;
-    steps.length <= 2 * view.members.length;
-    current = simulateRestartStep(current, steps.at(-1)!)
-  ) {
+  for (let current = view; steps.length <= 2 * view.members.length; ) {
     const step = nextRestartStep(current);
     steps.push(step);
     if (step.kind !== 'restart' && step.kind !== 'switchover') break;
+    current = simulateRestartStep(current, step);
   }
   return steps;
 }

@@ -6,6 +6,7 @@ import {
   isPersistentLogicalSlot,
   type Lsn,
   parseAnyApplicationName,
+  type QuorumRule,
   type ReplicaServerReport,
   type ReplicationSlot,
   standbyClusterSlotName,
@@ -62,7 +63,7 @@ export function planSlotMaintenance(view: AgentView, history: SlotHistory): read
     server?.kind === 'replica' &&
     server.receiver?.streaming &&
     parseAnyApplicationName(server.receiver.applicationName)?.term === rule.term;
-  return isStreaming ? planOnReplica(view, server, history) : [];
+  return isStreaming ? planOnReplica(view, rule, server, history) : [];
 }
 
 function planOnPrimary(view: AgentView, { idleMs }: SlotHistory): readonly SlotMaintenanceStep[] {
@@ -110,11 +111,12 @@ function getsSlotCopies({ state }: AgentView, id: string, server: ReplicaServerR
  */
 function planOnReplica(
   view: AgentView,
+  rule: QuorumRule,
   server: ReplicaServerReport,
   history: SlotHistory,
 ): readonly SlotMaintenanceStep[] {
-  const { catalogXmin, steps } = planSlotCopies(view, server);
-  const primarySlotName = memberSlotName(view.state.rule!.primary);
+  const { catalogXmin, steps } = planSlotCopies(view, rule, server);
+  const primarySlotName = memberSlotName(rule.primary);
   const cleanupSteps = view.local.slots.flatMap((slot): SlotMaintenanceStep[] => {
     if (slot.active) return [];
     if (isLeftOver(slot, history)) return [{ kind: 'drop', slot: slot.name }];
@@ -150,10 +152,11 @@ export function isMaintainedOnEveryMember(slotName: string): boolean {
  */
 function planSlotCopies(
   view: AgentView,
+  rule: QuorumRule,
   server: ReplicaServerReport,
 ): { readonly catalogXmin: number | null; readonly steps: readonly SlotMaintenanceStep[] } {
-  const { state, self, local } = view;
-  const primary = getActivePrimary(getMemberReport(view, state.rule!.primary), state.rule!);
+  const { self, local } = view;
+  const primary = getActivePrimary(getMemberReport(view, rule.primary), rule);
   const canSynchronize = canSynchronizeSlots(getLocalMemberReport(view)!);
   if (primary === null || !canSynchronize || !getsSlotCopies(view, self, server))
     return { catalogXmin: null, steps: [] };

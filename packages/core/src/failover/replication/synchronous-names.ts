@@ -24,8 +24,8 @@ export function parseSynchronousStandbyNames(
   text: string,
 ): { readonly acks: number; readonly names: readonly string[] } | null {
   if (text === '') return { acks: 0, names: [] };
-  const match = /^ANY ([1-9]\d{0,3}) \(([a-z0-9_, ]+)\)$/.exec(text);
-  return match && { acks: Number(match[1]), names: match[2]!.split(',').map(name => name.trim()) };
+  const [, acks, names] = /^ANY ([1-9]\d{0,3}) \(([a-z0-9_, ]+)\)$/.exec(text) ?? [];
+  return names ? { acks: Number(acks), names: names.split(',').map(name => name.trim()) } : null;
 }
 
 /**

@@ -24,9 +24,10 @@ const OWN_SETTING = /^(understudy\.|cron\.use_background_workers$)/;
 /** Returns the standby leader's change of the cluster state, if the source's configuration calls for one. */
 export function followSourceConfiguration(view: AgentView): readonly AgentDecision[] {
   const { state } = view;
-  const observed = chooseConfiguration(view);
+  const standby = state.standby!;
+  const previous = standby.sourceConfiguration;
+  const observed = chooseConfiguration(view, previous);
   if (observed === undefined) return [];
-  const previous = state.standby!.sourceConfiguration;
   // An unreadable value keeps its record, which tells the source's values from an operator's.
   const source = {
     ...observed,
@@ -45,12 +46,11 @@ export function followSourceConfiguration(view: AgentView): readonly AgentDecisi
     taken.length > 0
       ? `This standby cluster took ${taken.join(', ')} from its source.`
       : 'This standby cluster recorded the configuration of its source.';
-  return [createStateChangeDecision({ ...next, standby: { ...state.standby!, sourceConfiguration: source } }, reason)];
+  return [createStateChangeDecision({ ...next, standby: { ...standby, sourceConfiguration: source } }, reason)];
 }
 
 /** The recorded configuration holds while its primary is down, because a replica's files may differ or be outdated. */
-function chooseConfiguration({ state, local }: AgentView): SourceConfiguration | undefined {
-  const recorded = state.standby!.sourceConfiguration;
+function chooseConfiguration({ local }: AgentView, recorded?: SourceConfiguration): SourceConfiguration | undefined {
   const { configuration = recorded, faults = [] } = local.sourceCluster ?? {};
   const isPrimaryDown = faults.some(fault => formatSourceAddress(fault) === recorded?.primaryAddress);
   return isPrimaryDown && !configuration?.primaryAddress ? recorded : configuration;

@@ -37,7 +37,8 @@ export function requireWalToDemote(state: ClusterState, reports: LiveMemberRepor
   const diverged = [reports.get(rule!.primary), ...reports.values()]
     .flatMap(report => getReplicaWalPosition(report ?? null) ?? [])
     .filter(position => findForkPoint(position, source) !== null);
-  if ([null, ...diverged].some(position => !keepsOwnWal(state, position, source))) return getOwnWal(state)!;
+  const own = getOwnWal(state);
+  if (own && [null, ...diverged].some(position => !keepsOwnWal(state, position, source))) return own;
   if (diverged[0]) return diverged[0];
   throw new UnderstudyError('demotion-refused', {
     why: `it is already a standby of ${formatSourceHosts(standby.source)}`,

@@ -19,8 +19,9 @@ export function getOwnWal({ standby }: ClusterState): WalPosition | null {
 
 /** Returns true if `position` has WAL that the demotion gave up. */
 export function hasAbandonedWal(state: ClusterState, position: WalPosition): boolean {
-  const forkLsn = state.standby?.demotion?.forkLsn;
-  return !!forkLsn && findLastCommonLsn(position, wholeTimeline(getOwnWal(state)!)) > parseLsn(forkLsn);
+  const demotion = state.standby?.demotion;
+  if (!demotion?.forkLsn) return false;
+  return findLastCommonLsn(position, wholeTimeline(walPositionFromJson(demotion.ownWal))) > parseLsn(demotion.forkLsn);
 }
 
 /**
@@ -28,9 +29,9 @@ export function hasAbandonedWal(state: ClusterState, position: WalPosition): boo
  * `local` is null for a server whose position is unknown, which is taken to have the WAL of the former primary.
  */
 export function keepsOwnWal(state: ClusterState, local: WalPosition | null, replacement: WalPosition): boolean {
-  const own = getOwnWal(state);
-  if (own === null) return true;
-  const { forkLsn } = state.standby!.demotion!;
+  if (!state.standby?.demotion) return true;
+  const { forkLsn, ownWal } = state.standby.demotion;
+  const own = walPositionFromJson(ownWal);
   const ownLsn = findLastCommonLsn(local ?? own, wholeTimeline(own));
   return isWalAncestor({ ...own, lsn: forkLsn === null ? ownLsn : minLsn(ownLsn, parseLsn(forkLsn)) }, replacement);
 }

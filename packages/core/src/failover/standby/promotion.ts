@@ -132,7 +132,7 @@ export function checkClusterPromotion(
           `${standby.unfollowedServer} has run while this cluster could not follow it, so its writes may be missing here`,
           UNFOLLOWED_ADVICE,
         );
-  const objection = findMissingWal(state, position, reports);
+  const objection = findMissingWal(state, position, source, reports);
   if (objection === null && source.endsWithShutdown) {
     const hasWholeSourceAnswered = source.servers.length === standby.source.hosts.length;
     if (hasWholeSourceAnswered) return { kind: 'ready', lag, loss: 'nothing-lost' };
@@ -154,18 +154,19 @@ export function checkClusterPromotion(
 function findMissingWal(
   state: ClusterState,
   position: WalPosition,
+  source: NonNullable<MemberReport['source']>,
   reports: LiveMemberReports,
 ): ClusterPromotionCheck | null {
   const holders = new Map<WalPosition, string>();
-  for (const server of reports.get(state.rule!.primary)!.source!.servers)
-    holders.set(server, formatSourceAddress(server));
+  for (const server of source.servers) holders.set(server, formatSourceAddress(server));
   for (const [id, report] of reports) {
     if (report.source?.newest) holders.set(report.source.newest, 'the source');
     const wal = getReplicaWalPosition(report);
     if (wal && (isWalAncestor(position, wal) ? !hasAbandonedWal(state, wal) : !keepsOwnWal(state, wal, position)))
       holders.set(wal, id);
   }
-  if (!keepsOwnWal(state, null, position)) holders.set(getOwnWal(state)!, 'the former primary');
+  const own = getOwnWal(state);
+  if (own && !keepsOwnWal(state, null, position)) holders.set(own, 'the former primary');
   for (const [wal, holder] of holders) {
     if (isWalAncestor(wal, position)) continue;
     const reason = `${holder} has WAL up to ${formatLsn(wal.lsn)} on timeline ${wal.timeline}, and not all of it is here`;
