@@ -51,12 +51,15 @@ export function findLostPeers(
 }
 
 function parsePeer(addresses: string): TcpPeer {
-  const [, localPort, host, remotePort] = addresses.split(/[: ]/);
+  // The form is HOST:PORT HOST:PORT in hexadecimal, and a port has four digits.
+  const space = addresses.indexOf(' ');
+  const portBefore = (end: number): number => Number.parseInt(addresses.slice(end - 4, end), 16);
   // The kernel prints an address as 32-bit words in the machine's byte order.
-  const bytes = Buffer.from(Uint32Array.from(host!.match(/.{8}/g)!, word => Number.parseInt(word, 16)).buffer);
+  const words = addresses.slice(space).matchAll(/\w{8}/g);
+  const bytes = Buffer.from(Uint32Array.from(words, ([word]) => Number.parseInt(word, 16)).buffer);
   const remoteAddress =
     bytes.length === 4
       ? bytes.join('.')
-      : new SocketAddress({ address: bytes.toString('hex').match(/.{4}/g)!.join(':'), family: 'ipv6' }).address;
-  return { localPort: Number.parseInt(localPort!, 16), remoteAddress, remotePort: Number.parseInt(remotePort!, 16) };
+      : new SocketAddress({ address: bytes.toString('hex').replace(/.{4}\B/g, '$&:'), family: 'ipv6' }).address;
+  return { localPort: portBefore(space), remoteAddress, remotePort: portBefore(addresses.length) };
 }

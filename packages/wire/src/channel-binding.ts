@@ -19,7 +19,7 @@ const HASH_BY_ALGORITHM = {
  */
 export function computeChannelBindingData(certificate: Buffer): Buffer | null {
   const findContents = (at: number): [start: number, end: number] => {
-    const first = certificate[at + 1]!;
+    const first = certificate.readUInt8(at + 1);
     const lengthBytes = Math.max(0, first - 0x80);
     const start = at + 2 + lengthBytes;
     return [start, start + (lengthBytes === 0 ? first : certificate.readUIntBE(at + 2, lengthBytes))];

@@ -39,17 +39,17 @@ function normalizeName(text: string): string {
 function editDistance(a: string, b: string): number {
   let twoRowsBack: number[] = [];
   let previousRow = Array.from({ length: b.length + 1 }, (_, j) => j);
+  let distance = b.length;
   for (let i = 1; i <= a.length; i++) {
-    const row = [i];
-    for (let j = 1; j <= b.length; j++) {
-      const cost = a[i - 1] === b[j - 1] ? 0 : 1;
-      let distance = Math.min(previousRow[j]! + 1, row[j - 1]! + 1, previousRow[j - 1]! + cost);
-      if (i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1])
-        distance = Math.min(distance, twoRowsBack[j - 2]! + 1);
-      row.push(distance);
-    }
-    twoRowsBack = previousRow;
-    previousRow = row;
+    const row = previousRow.map((above, j) => {
+      const isSwap = a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
+      // No edit leads from a cell outside the table.
+      const replaced = (previousRow[j - 1] ?? Infinity) + Number(a[i - 1] !== b[j - 1]);
+      const swapped = isSwap ? (twoRowsBack[j - 2] ?? Infinity) + 1 : Infinity;
+      distance = j === 0 ? i : Math.min(above + 1, distance + 1, replaced, swapped);
+      return distance;
+    });
+    [twoRowsBack, previousRow] = [previousRow, row];
   }
-  return previousRow[b.length]!;
+  return distance;
 }

@@ -7,8 +7,9 @@ const UNITS_MS: Readonly<Record<string, number>> = { ms: 1, s: 1000, min: 60_000
  * without a unit.
  */
 export function parseDuration(text: string): number | null {
-  const match = /^(\d{1,9})\s*(ms|s|min|h|d)$/.exec(text.trim());
-  return match ? Number(match[1]) * (UNITS_MS[match[2]!] as number) : null;
+  const [, count, unit = ''] = /^(\d{1,9})\s*(ms|s|min|h|d)$/.exec(text.trim()) ?? [];
+  const unitMs = UNITS_MS[unit];
+  return unitMs === undefined ? null : Number(count) * unitMs;
 }
 
 /** Formats a duration for display, in the largest unit that gives a whole number. */

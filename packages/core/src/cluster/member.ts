@@ -80,8 +80,8 @@ export function formatReplicaApplicationName(id: MemberId, term: number): string
 
 /** Parses a name made by `formatReplicaApplicationName`. Returns null for any other name. */
 export function parseReplicaApplicationName(name: string): { readonly id: MemberId; readonly term: number } | null {
-  const match = REPLICA_NAME_PATTERN.exec(name);
-  return match ? { id: match[1]!, term: Number(match[2]) } : null;
+  const [, id, term] = REPLICA_NAME_PATTERN.exec(name) ?? [];
+  return id ? { id, term: Number(term) } : null;
 }
 
 const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
@@ -112,8 +112,8 @@ export function formatStandbyLeaderApplicationName(id: MemberId, term: number): 
 export function parseStandbyLeaderApplicationName(
   name: string,
 ): { readonly id: MemberId; readonly term: number } | null {
-  const match = STANDBY_LEADER_NAME_PATTERN.exec(name);
-  return match ? { id: match[1]!, term: Number(match[2]) } : null;
+  const [, id, term] = STANDBY_LEADER_NAME_PATTERN.exec(name) ?? [];
+  return id ? { id, term: Number(term) } : null;
 }
 
 /**
@@ -125,8 +125,8 @@ export function parseAnyApplicationName(name: string): ParsedApplicationName | n
   if (direct) return { ...direct, upstream: null };
   const standby = parseStandbyLeaderApplicationName(name);
   if (standby) return { ...standby, upstream: 'source' };
-  const match = CASCADE_NAME_PATTERN.exec(name);
-  return match ? { id: match[1]!, term: Number(match[2]), upstream: { member: match[3]! } } : null;
+  const [, id, term, member] = CASCADE_NAME_PATTERN.exec(name) ?? [];
+  return id && member ? { id, term: Number(term), upstream: { member } } : null;
 }
 
 export interface ParsedApplicationName {

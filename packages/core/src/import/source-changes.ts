@@ -15,7 +15,7 @@ export function parseSchemaDump(dump: string): Definitions {
     const [name, type = '', schema, text = ''] = parts.slice(i, i + 4);
     const object = `${type.toLowerCase().replace('acl', 'privileges on')} ${name}${schema === '-' ? '' : ` in ${schema}`}`;
     const lines = text.split('\n');
-    while (lines.length > 0 && DUMP_NOISE.test(lines.at(-1)!)) lines.pop();
+    lines.splice(lines.findLastIndex(line => !DUMP_NOISE.test(line)) + 1);
     // A privilege that is revoked and granted again moves to the end.
     definitions.set(object, [...(definitions.get(object) ?? []), ...(type.endsWith('ACL') ? lines.sort() : lines)]);
   }

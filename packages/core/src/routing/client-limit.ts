@@ -63,8 +63,9 @@ export function groupClients(clients: readonly ClientOrigin[]): readonly ClientG
 function listLargest(clients: readonly ClientOrigin[], field: keyof ClientOrigin): [string, ClientOrigin[]][] {
   const groups = new Map<string, ClientOrigin[]>();
   for (const client of clients) {
-    if (!groups.has(client[field])) groups.set(client[field], []);
-    groups.get(client[field])!.push(client);
+    const group = groups.get(client[field]);
+    if (group) group.push(client);
+    else groups.set(client[field], [client]);
   }
   return [...groups]
     .sort(([, a], [, b]) => b.length - a.length)

@@ -74,16 +74,16 @@ export function parseConnectionUrl(url: string): ConnectionParameters {
   const [, user, password, hostList = '', dbname, query = ''] =
     /^postgres(?:ql)?:\/\/(?:([^:@/]*)(?::([^@/]*))?@)?([^/?]*)(?:\/([^?]*))?(?:\?(.*))?$/s.exec(url) ?? [];
   const hosts = hostList.split(',').map(text => /^(?:\[([^\]]+)\]|([^:@[\]]*))(?::(\d*))?$/.exec(text));
-  if (!isConnectionUrl(url) || hosts.includes(null) || dbname?.includes('@'))
+  if (!isConnectionUrl(url) || !hosts.every(match => match !== null) || dbname?.includes('@'))
     throw new TypeError('the URL is invalid; characters such as @, : and / in a password must be percent-encoded');
-  const host = hosts.map(match => match![1] ?? match![2]).join();
-  const port = hosts.map(match => match![3] ?? '').join();
+  const host = hosts.map(match => match[1] ?? match[2]).join();
+  const port = hosts.map(match => match[3] ?? '').join();
   const entries = Object.entries({ user, password, host, port: /\d/.test(port) ? port : '', dbname });
   for (const pair of query.split('&').filter(Boolean)) {
     const [, name, value] = /^([^=]+)=(.*)$/s.exec(pair) ?? [];
-    if (name === undefined) throw new TypeError('a parameter of the URL has no value');
+    if (name === undefined || value === undefined) throw new TypeError('a parameter of the URL has no value');
     // An explicit sslmode comes later, and so wins.
-    if (name === 'ssl') entries.unshift(['sslmode', SSL_VALUES.get(value!) ?? value]);
+    if (name === 'ssl') entries.unshift(['sslmode', SSL_VALUES.get(value) ?? value]);
     else entries.push([name, value]);
   }
   const parameters: Record<string, string> = {};
@@ -132,7 +132,7 @@ export function listAddresses({ host = '', port = '' }: ConnectionParameters): r
   const [hosts, ports] = [host.split(','), port.split(',')];
   if (ports.length !== 1 && ports.length !== hosts.length) throw new TypeError('each host needs one port');
   return hosts.map((name, i) => {
-    const text = ports[ports.length === 1 ? 0 : i]! || String(DEFAULT_PORT);
+    const text = ports[ports.length === 1 ? 0 : i] || String(DEFAULT_PORT);
     if (!/^\d+$/.test(text) || Number(text) < 1 || Number(text) > 65_535) throw new TypeError('a port is invalid');
     return { host: name || 'localhost', port: Number(text) };
   });
@@ -153,9 +153,10 @@ export function findInPasswordFile(
   const unescaped = (value: string): string => value.replaceAll(/\\(.)/g, '$1');
   const wanted = [host, String(port), database, user];
   for (const line of text.split(/\r?\n/)) {
-    const fields = pattern.exec(line)?.slice(1);
-    if (fields && wanted.every((value, i) => fields[i] === '*' || unescaped(fields[i]!) === value))
-      return unescaped(fields[4]!);
+    const fields = pattern.exec(line)?.slice(1) ?? [];
+    const password = fields.pop();
+    if (password !== undefined && fields.every((each, i) => each === '*' || unescaped(each) === wanted[i]))
+      return unescaped(password);
   }
   return null;
 }

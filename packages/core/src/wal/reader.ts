@@ -205,8 +205,8 @@ export class WalRecordReader {
       previousLsn,
       nextLsn: endLsn,
       xid: view.getUint32(RECORD_HEADER.xid, true),
-      resourceManager: header[RECORD_HEADER.resourceManager]!,
-      info: header[RECORD_HEADER.info]!,
+      resourceManager: view.getUint8(RECORD_HEADER.resourceManager),
+      info: view.getUint8(RECORD_HEADER.info),
       totalBytes,
       fragments,
     };
@@ -225,10 +225,9 @@ function appendFragment(record: PartialRecord, fragment: Uint8Array): void {
 
 /** Returns bytes that start with the record's header, which may span two pages. */
 function readRecordHeader(fragments: readonly Uint8Array[]): Uint8Array {
-  const [first, second] = fragments;
-  return first!.length >= RECORD_HEADER.bytes
-    ? first!
-    : concatBytes([first!, second!.subarray(0, RECORD_HEADER.bytes)]);
+  const [first] = fragments;
+  if (first && first.length >= RECORD_HEADER.bytes) return first;
+  return concatBytes(fragments.slice(0, 2).map(fragment => fragment.subarray(0, RECORD_HEADER.bytes)));
 }
 
 function isSwitchRecord({ resourceManager, info }: WalRecord): boolean {

@@ -32,7 +32,7 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
   let relation = '';
   let offset: number = RECORD_HEADER.bytes;
   for (let payloadBytes = 0; offset + payloadBytes < totalBytes; ) {
-    const id = bytes[offset++]!;
+    const id = view.getUint8(offset++);
     if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
       return { blocks, data: toDataView(bytes.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4))) };
     if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
@@ -40,11 +40,11 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
       continue;
     }
     if (id > BLOCK_ID.lastBlock) return null;
-    const flags = bytes[offset]!;
+    const flags = view.getUint8(offset);
     payloadBytes += view.getUint16(offset + 1, true);
     offset += 3;
     if (flags & BLOCK.hasImage) {
-      const imageFlags = bytes[offset + 4]!;
+      const imageFlags = view.getUint8(offset + 4);
       payloadBytes += view.getUint16(offset, true);
       offset += imageFlags & IMAGE.hasHole && imageFlags & compressed ? 7 : 5;
     }

@@ -22,9 +22,9 @@ export interface RouterClaim {
  * claiming, except for a quarter of an equal share, which a router that has just started needs at once.
  */
 export function decideRouterShare(limit: number, own: RouterClaim, others: readonly RouterClaim[]): number {
-  const routers = [own, ...others];
+  const self = { claim: own, share: 0 };
+  const routers = [self, ...others.map(claim => ({ claim, share: 0 }))];
   const headroom = Math.floor(limit / routers.length / 4);
-  const shares = routers.map(() => 0);
   let left = limit;
   const getTargets = [
     ({ wanted }: RouterClaim) => wanted + headroom,
@@ -32,15 +32,15 @@ export function decideRouterShare(limit: number, own: RouterClaim, others: reado
     () => Number.POSITIVE_INFINITY,
   ];
   for (const getTarget of getTargets) {
-    const needs = routers.map((router, index) => ({ index, need: Math.max(0, getTarget(router) - shares[index]!) }));
-    for (const [rank, { index, need }] of needs.sort((a, b) => a.need - b.need).entries()) {
+    const needs = routers.map(router => ({ router, need: Math.max(0, getTarget(router.claim) - router.share) }));
+    for (const [rank, { router, need }] of needs.sort((a, b) => a.need - b.need).entries()) {
       const granted = Math.min(need, left / (routers.length - rank));
-      shares[index]! += granted;
+      router.share += granted;
       left -= granted;
     }
   }
   const unclaimed = others.reduce((rest, { claimed }) => rest - claimed, limit);
-  return Math.max(headroom, Math.min(Math.floor(shares[0]!), unclaimed));
+  return Math.max(headroom, Math.min(Math.floor(self.share), unclaimed));
 }
 
 export interface CatalogPollingFacts {

@@ -18,9 +18,10 @@ const MAX_PATHS = 64;
 function parseSearchPath(value: string): readonly string[] | null {
   const names: string[] = [];
   for (const part of value.split(',')) {
-    const match = /^(?:"([\w$ .-]{0,63})"|([\w$.-]{0,63}))$/.exec(part.trim());
-    if (match === null) return null;
-    names.push(match[1] ?? match[2]!.toLowerCase());
+    const [, quoted, bare] = /^(?:"([\w$ .-]{0,63})"|([\w$.-]{0,63}))$/.exec(part.trim()) ?? [];
+    const name = quoted ?? bare?.toLowerCase();
+    if (name === undefined) return null;
+    names.push(name);
   }
   return names;
 }

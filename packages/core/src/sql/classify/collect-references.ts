@@ -349,7 +349,7 @@ function withoutHarmlessCast(argument: unknown): unknown {
   const type = node?.type === 'TypeCast' ? getRecordField(node.fields, 'typeName') : null;
   const isHarmless =
     type !== null && !type['typmods'] && ['text', 'varchar', 'bool'].includes(getLastNamePart(type, 'names'));
-  return isHarmless ? node!.fields['arg'] : argument;
+  return node && isHarmless ? node.fields['arg'] : argument;
 }
 
 function getParameterNumber(argument: unknown): number | undefined {

@@ -51,12 +51,12 @@ export function isKeyLookup(statement: unknown, catalog: CatalogLookup): boolean
     const fields = unwrapNode(target)?.fields ?? {};
     return isLongName(getTextField(fields, 'name')) ? null : toColumn(fields['val']);
   });
+  if (!results.every(column => column !== null)) return false;
   const suppliesResult = ({ alias }: Table): boolean =>
     results.some(
-      column => column!.table === alias || (column!.table === null && (tables.length === 1 || column!.name === '')),
+      column => column.table === alias || (column.table === null && (tables.length === 1 || column.name === '')),
     );
   return (
-    !results.includes(null) &&
     tables.every(suppliesResult) &&
     [select['limitCount'], select['limitOffset']].every(
       value => value === undefined || /^(?:A_Const|ParamRef)$/.test(unwrapNode(value)?.type ?? ''),
