@@ -4,14 +4,16 @@ import { DiskMonitor } from '../../../src/agent/monitoring/disk-monitor.ts';
 beforeEach(() => void vi.useFakeTimers());
 afterEach(() => void vi.useRealTimers());
 
+const STALLED = { durationsMs: [3_600_000], holdsWal: true, isFlushing: false, cpuWaitShare: 0 };
+
 test.each([
-  ['stalls', [3_600_000], true, false, 2000, 0],
-  ['stalls on a busy machine', [3_600_000], true, false, 2250, 0.2],
-  ['stalls on a starved machine', [3_600_000], true, false, 7250, 1],
-  ['gets slower and slower', [1500, 3000, 6000], true, false, null, 0],
-  ['is busy with commits', [3_600_000], true, true, null, 0],
-  ['stalls while commits go to another disk', [3_600_000], false, true, 21_000, 0],
-])('a disk that %s', async (_, durationsMs, holdsWal, isFlushing, expectedMs, cpuWaitShare) => {
+  ['stalls', { ...STALLED, expectedMs: 2000 }],
+  ['stalls on a busy machine', { ...STALLED, cpuWaitShare: 0.2, expectedMs: 2250 }],
+  ['stalls on a starved machine', { ...STALLED, cpuWaitShare: 1, expectedMs: 7250 }],
+  ['gets slower and slower', { ...STALLED, durationsMs: [1500, 3000, 6000], expectedMs: null }],
+  ['is busy with commits', { ...STALLED, isFlushing: true, expectedMs: null }],
+  ['stalls while commits go to another disk', { ...STALLED, holdsWal: false, isFlushing: true, expectedMs: 21_000 }],
+])('a disk that %s', async (_, { durationsMs, holdsWal, isFlushing, cpuWaitShare, expectedMs }) => {
   let count = 0;
   const probe = async () => {
     await new Promise(resolve => setTimeout(resolve, durationsMs[count++] ?? durationsMs.at(-1)));
