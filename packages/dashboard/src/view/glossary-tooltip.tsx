@@ -21,8 +21,9 @@ export function GlossaryTerm({
   // Position the tooltip relative to the window, because a member's card would clip a tooltip that overflows the card.
   const positionTooltip = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
-    tooltip.current!.style.left = `${Math.max(WINDOW_MARGIN_PX, Math.min(left, window.innerWidth - TOOLTIP_WIDTH_PX - WINDOW_MARGIN_PX))}px`;
-    tooltip.current!.style.top = `${bottom}px`;
+    const { style } = tooltip.current!;
+    style.left = `${Math.max(WINDOW_MARGIN_PX, Math.min(left, window.innerWidth - TOOLTIP_WIDTH_PX - WINDOW_MARGIN_PX))}px`;
+    style.top = `${bottom}px`;
   };
   return (
     <span class="word">

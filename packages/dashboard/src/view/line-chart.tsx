@@ -47,10 +47,11 @@ export function LineChart(props: LineChartProps): JSX.Element {
   const configKey = `${scheme} ${props.usesBinaryTicks ?? false} ${props.minAxisRange} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
   useEffect(() => {
     if (width === 0) return undefined;
+    const container = element.current!;
     const instance = new UPlot(
-      buildPlotOptions(props, { width, height }, element.current!, setHoveredIndex),
+      buildPlotOptions(props, { width, height }, container, setHoveredIndex),
       columns as UPlot.AlignedData,
-      element.current!,
+      container,
     );
     chart.current = instance;
     return () => instance.destroy();

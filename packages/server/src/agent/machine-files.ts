@@ -60,11 +60,13 @@ export function requestMachineFiles(link: IpcLink): MachineFiles {
     resolvers.get(response.request)?.(response);
   });
   const ask = async <Value>(request: Request): Promise<Value> => {
-    if (!responses.has(request)) {
-      responses.set(request, new Promise(resolve => resolvers.set(request, resolve)));
+    let response = responses.get(request);
+    if (response === undefined) {
+      response = new Promise(resolve => resolvers.set(request, resolve));
+      responses.set(request, response);
       link.send(request);
     }
-    const { value, error } = await responses.get(request)!;
+    const { value, error } = await response;
     if (error !== undefined) throw new Error(error);
     return value as Value;
   };

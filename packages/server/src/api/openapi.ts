@@ -81,7 +81,7 @@ function healthPaths(): Json {
   const names = Object.keys(HEALTH_CHECKS);
   return Object.fromEntries([
     ...names.map(name => get(`/${name}`, parameters)),
-    ...names.map(name => get(`/members/{id}/${name}`, [id, parameters[0]!])),
+    ...names.map(name => get(`/members/{id}/${name}`, [id, ...parameters.slice(0, 1)])),
   ]);
 }
 

@@ -10,7 +10,7 @@ import type { MachineComponent } from './files.ts';
 const SYSTEM_UNIT_DIRECTORY = '/etc/systemd/system';
 
 /** The unit files of each component. The first one is the unit to start. */
-const UNITS_BY_COMPONENT: Readonly<Record<MachineComponent, readonly string[]>> = {
+const UNITS_BY_COMPONENT: Readonly<Record<MachineComponent, readonly [service: string, ...string[]]>> = {
   etcd: ['understudy-etcd.service'],
   member: ['understudy-member.service'],
   proxy: ['understudy-proxy.service', 'understudy-proxy.socket'],
@@ -31,7 +31,7 @@ export function hasSystemd(): boolean {
 }
 
 export function getSystemdServiceNames(components: readonly MachineComponent[]): readonly string[] {
-  return components.map(component => UNITS_BY_COMPONENT[component][0]!);
+  return components.map(component => UNITS_BY_COMPONENT[component][0]);
 }
 
 export interface UnitFileCheckResult {

@@ -105,7 +105,7 @@ export async function findOrInstallPostgres(
     const account = await choosePostgresOsAccount();
     const [first, ...fallbacks] = await listBinarySources(settings);
     let firstUnfit: UnfitInstallationError | undefined;
-    for (let source = first!; ; ) {
+    for (let source = first; ; ) {
       let provider: PostgresProvider | null = null;
       try {
         provider = await prepareBinaries(source, settings, account, report);
@@ -118,9 +118,10 @@ export async function findOrInstallPostgres(
       } catch (error) {
         if (error instanceof UnfitInstallationError) firstUnfit ??= error;
         else if (provider !== null) throw error;
-        if (fallbacks.length === 0) throw firstUnfit ?? error;
+        const next = fallbacks.shift();
+        if (next === undefined) throw firstUnfit ?? error;
         report('done', `PostgreSQL from ${SOURCE_NAMES[source]} cannot be used: ${(error as Error).message}`);
-        source = fallbacks.shift()!;
+        source = next;
       }
     }
   } catch (error) {
@@ -133,14 +134,12 @@ export async function listBinarySources({
   provider,
   binDir,
   postgresMajor,
-}: BinarySettings): Promise<readonly BinarySource[]> {
+}: BinarySettings): Promise<readonly [BinarySource, ...BinarySource[]]> {
   if (provider !== 'auto') return [provider];
   if (binDir !== null) return ['system'];
-  return [
-    ...((await findSystemBinDirectory(postgresMajor ?? DEFAULT_MAJOR)) === null ? [] : (['system'] as const)),
-    ...((await findCondaInstaller()) === null ? [] : (['conda'] as const)),
-    'embedded',
-  ];
+  const hasSystem = (await findSystemBinDirectory(postgresMajor ?? DEFAULT_MAJOR)) !== null;
+  const others = (await findCondaInstaller()) === null ? (['embedded'] as const) : (['conda', 'embedded'] as const);
+  return hasSystem ? ['system', ...others] : others;
 }
 
 /**

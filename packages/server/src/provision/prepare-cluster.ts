@@ -338,18 +338,12 @@ async function prepareFirstMember(
   { postgres: operatorSettings, locale }: Settings,
   { paths, secrets, provider, account }: Pick<PreparedCluster, 'paths' | 'secrets' | 'provider' | 'account'>,
 ): Promise<ServerSpec> {
-  const [first] = Object.values(state.members);
-  const directory = memberDirectory(paths, first!.id);
+  const { id, host, port } = Object.values(state.members)[0]!;
+  const directory = memberDirectory(paths, id);
   await ensureTraversableDirectory(directory);
   await restrictPermissions(directory, 0o700);
   await chownToAccount(account, directory);
-  const settings = {
-    ...DEFAULT_SETTINGS,
-    operatorSettings,
-    locale,
-    port: first!.port,
-    listenAddress: first!.host,
-  };
+  const settings = { ...DEFAULT_SETTINGS, operatorSettings, locale, port, listenAddress: host };
   const { superuser, superuserRole, replication, router } = secrets;
   return {
     provider,

@@ -35,11 +35,11 @@ const DROP_TABLE_PATTERN =
 
 /** Parses a statement such as `drop table orders`. Returns null for any other statement. */
 export function parseDropTable(text: string): DroppedTableName | null {
-  const match = DROP_TABLE_PATTERN.exec(text);
-  if (!match) return null;
+  const [, schema, table] = DROP_TABLE_PATTERN.exec(text) ?? [];
+  if (table === undefined) return null;
   const unquote = (name: string): string =>
     name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase();
-  return { schema: match[1] === undefined ? null : unquote(match[1]), name: unquote(match[2]!) };
+  return { schema: schema === undefined ? null : unquote(schema), name: unquote(table) };
 }
 
 /** The plan and the staged data for the point just before a table was dropped. */

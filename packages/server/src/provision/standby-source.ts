@@ -169,12 +169,9 @@ export async function checkSourceCluster(
   );
   const incompatible = faults.find(fault => fault !== null && fault.code !== 'unreachable' && fault.code !== 'login');
   const usable = chooseSourceServer(servers, null);
-  const faultToReport = incompatible ?? (usable ? null : faults[0]);
-  if (faultToReport)
-    throw new UnderstudyError('source-unusable', {
-      why: `${formatSourceAddress(faultToReport)}: ${faultToReport.why}`,
-    });
-  return { endpoint: { host: usable!.host, port: usable!.port, ...login }, status: usable! };
+  if (usable && !incompatible) return { endpoint: { host: usable.host, port: usable.port, ...login }, status: usable };
+  const fault = incompatible ?? faults[0]!;
+  throw new UnderstudyError('source-unusable', { why: `${formatSourceAddress(fault)}: ${fault.why}` });
 }
 
 /**

@@ -26,7 +26,7 @@ export async function readConfigFile(cwd: string, fileName: string | null): Prom
   if (text === null) return null;
   const document = parseDocument(text, { uniqueKeys: true });
   const problem = document.errors[0];
-  if (problem) throw new UnderstudyError('bad-config', { path, why: problem.message.split('\n')[0]! });
+  if (problem) throw new UnderstudyError('bad-config', { path, why: problem.message.replace(/\n.*/s, '') });
   const content: unknown = document.toJS({ maxAliasCount: 100 });
   if (content === null) return { path, content: {} };
   if (typeof content !== 'object' || Array.isArray(content)) {

@@ -126,7 +126,7 @@ function toSettingsError(
 
 /** The keys of all settings, and the names of their groups. */
 export function knownKeys(): ReadonlySet<string> {
-  return new Set(SETTING_KEYS.flatMap(key => (key.includes('.') ? [key, key.split('.')[0]!] : [key])));
+  return new Set(SETTING_KEYS.flatMap(key => [key, ...key.split('.', 1)]));
 }
 
 /** Picks the settings' flags from a command's options, which name --tls-cert `tlsCert`. */

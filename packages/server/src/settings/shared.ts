@@ -63,7 +63,7 @@ export function rejectMisspelledSetting(name: string): void {
   const keys = SETTING_KEYS.filter(key => !isServiceSetting(key));
   const closest = findClosestName(name, keys);
   const isInOwnGroup = keys.some(key => key.startsWith(`${group}.`));
-  if (isInOwnGroup || (closest !== null && findClosestName(group, [closest.split('.')[0]!]) !== null))
+  if (isInOwnGroup || (closest !== null && findClosestName(group, closest.split('.', 1)) !== null))
     refuse(`Understudy has no setting ${name}${suggestSetting(name)}`);
 }
 

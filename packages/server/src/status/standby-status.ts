@@ -34,7 +34,7 @@ function latestSourceClusterPosition({ reports }: StatusInputs): { readonly lsn:
       return [
         id,
         newest
-          ? { ...report, source: { ...report.source!, newest: { ...newest, ageMs: newest.ageMs + ageMs } } }
+          ? { ...report, source: { ...report.source, newest: { ...newest, ageMs: newest.ageMs + ageMs } } }
           : report,
       ];
     }),
@@ -46,8 +46,8 @@ function latestSourceClusterPosition({ reports }: StatusInputs): { readonly lsn:
 export function findSourceLsnForLag(inputs: StatusInputs): Lsn | null {
   const leader = inputs.reports.get(inputs.state.rule?.primary ?? '')?.report;
   const own = getReplicaWalPosition(leader ?? null);
-  if (own === null || inputs.state.standby?.unfollowedServer) return null;
-  const canFollow = leader!.source?.servers.some(
+  if (!leader || own === null || inputs.state.standby?.unfollowedServer) return null;
+  const canFollow = leader.source?.servers.some(
     server => findForkPoint(own, server) === null && (streamsFrom(leader) !== null || server.lsn > own.lsn),
   );
   return canFollow ? (latestSourceClusterPosition(inputs)?.lsn ?? null) : null;

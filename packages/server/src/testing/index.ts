@@ -144,9 +144,9 @@ function toSettings(options: ClusterOptions): Record<string, unknown> {
 }
 
 function toEnvironment(settings: Record<string, unknown>): Record<string, string | undefined> {
-  const isInherited = (name: string): boolean =>
-    name in INHERITED_SETTINGS
-      ? settings[INHERITED_SETTINGS[name]!] === undefined
-      : !/^(UNDERSTUDY|POSTGRES)_/.test(name);
+  const isInherited = (name: string): boolean => {
+    const key = INHERITED_SETTINGS[name];
+    return key === undefined ? !/^(UNDERSTUDY|POSTGRES)_/.test(name) : settings[key] === undefined;
+  };
   return Object.fromEntries(Object.entries(process.env).filter(([name]) => isInherited(name)));
 }

@@ -112,7 +112,6 @@ export class BlogWorkload {
 
   #pruneRecent(): void {
     const windowStartMs = performance.now() - RATE_WINDOW_MS;
-    while (this.#recentStatements.length > 0 && this.#recentStatements[0]!.atMs < windowStartMs)
-      this.#recentStatements.shift();
+    while (this.#recentStatements[0] && this.#recentStatements[0].atMs < windowStartMs) this.#recentStatements.shift();
   }
 }

@@ -52,7 +52,7 @@ async function runReadsAndWritesChapter(context: ChapterContext): Promise<string
 async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promise<string> {
   const [replica] = requireReplicas(facade.status(), 1);
   const insert = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'hello')`;
-  const insertError = await withClient(memberConnectionUrl(facade, replica!.id), client =>
+  const insertError = await withClient(memberConnectionUrl(facade, replica.id), client =>
     client.query(insert).then(
       () => null,
       (error: unknown) => error,
@@ -60,7 +60,7 @@ async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promi
   );
   if (!(insertError instanceof pg.DatabaseError))
     throw insertError ?? new UnderstudyError('internal-error', { why: 'a replica took a write' });
-  report(`directly on ${replica!.id}`, `${insertError.message} (SQLSTATE ${insertError.code})`);
+  report(`directly on ${replica.id}`, `${insertError.message} (SQLSTATE ${insertError.code})`);
   await withClient(facade.url('router'), async client => {
     await client.query(insert);
     report('through the router', `inserted on ${await queryLastMember(client)}`);
@@ -80,16 +80,16 @@ async function runLagChapter({ facade, report }: ChapterContext): Promise<string
       // The replica lags only as long as there are new commits.
       await client.query(`${insertSql}(1, 1)`);
       const member = facade.status().members.find(candidate => candidate.id === id);
-      return member?.receiveLsn && member.replayLsn && member.lagBytes && (member.lagMs ?? 0) > VISIBLE_LAG_MS
-        ? member
-        : null;
+      const { receiveLsn, replayLsn, lagBytes: bytes, lagMs } = member ?? {};
+      const isVisible = receiveLsn && replayLsn && bytes && lagMs && lagMs > VISIBLE_LAG_MS;
+      return isVisible ? { receiveLsn, replayLsn, bytes, lagMs } : null;
     });
   });
-  report(`lag of ${id}`, `${formatBytes(lagging.lagBytes!)}, ${Math.round(lagging.lagMs!)} ms`);
-  report('received up to', lagging.receiveLsn!);
-  report('replayed up to', lagging.replayLsn!);
+  report(`lag of ${id}`, `${formatBytes(lagging.bytes)}, ${Math.round(lagging.lagMs)} ms`);
+  report('received up to', lagging.receiveLsn);
+  report('replayed up to', lagging.replayLsn);
   report('afterwards', `the delay was removed, and ${id} caught up`);
-  return concludeLag(id, lagBytes(parseLsn(lagging.receiveLsn!), parseLsn(lagging.replayLsn!)));
+  return concludeLag(id, lagBytes(parseLsn(lagging.receiveLsn), parseLsn(lagging.replayLsn)));
 }
 
 async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<string> {
@@ -143,8 +143,9 @@ async function runTerminologyChapter({ facade, report }: ChapterContext): Promis
     const { rows } = await withClient(memberConnectionUrl(facade, id), client =>
       client.query<{ answer: boolean }>('select pg_is_in_recovery() as answer'),
     );
-    if (rows[0]!.answer) standbyCount += 1;
-    report(id, `pg_is_in_recovery() = ${rows[0]!.answer}`);
+    const { answer } = rows[0]!;
+    if (answer) standbyCount += 1;
+    report(id, `pg_is_in_recovery() = ${answer}`);
   }
   const primaries = facade.state().history.map(({ primary }) => primary);
   report(

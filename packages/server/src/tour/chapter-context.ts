@@ -47,12 +47,12 @@ export function healthyReplicas(status: StatusDocument): readonly MemberStatus[]
 }
 
 /** Returns the healthy replicas. Throws `no-such-role` if there are fewer than `count`. */
-export function requireReplicas(status: StatusDocument, count: number): readonly MemberStatus[] {
-  const replicas = healthyReplicas(status);
-  if (replicas.length < count)
+export function requireReplicas(status: StatusDocument, count: 1 | 2): readonly [MemberStatus, ...MemberStatus[]] {
+  const [first, ...others] = healthyReplicas(status);
+  if (first === undefined || 1 + others.length < count)
     throw new UnderstudyError('no-such-role', {
       role: 'replica',
       why: `the chapter needs ${count}; ${status.summary}`,
     });
-  return replicas;
+  return [first, ...others];
 }

@@ -29,7 +29,7 @@ export async function runFailoverChapter(context: ChapterContext, victims: 'prim
   const replicas = requireReplicas(await waitUntilReady(facade), victims === 'two' ? 2 : 1);
   const writer = new AckRecordingWriter(facade.url('router'));
   return await runThenStopWriters([writer], async () => {
-    const kill = await killPrimary(context, [writer], victims === 'two' ? { replica: replicas[0]!.id } : {});
+    const kill = await killPrimary(context, [writer], victims === 'two' ? { replica: replicas[0].id } : {});
     const result = await writer.finish();
     report(
       'client',
@@ -100,11 +100,11 @@ async function killPrimary(
 }
 
 function waitForWrites(writers: readonly AckRecordingWriter[]): Promise<true> {
-  const targets = writers.map(writer => writer.acknowledgedCount + WRITES_PER_STEP);
+  const targets = writers.map(writer => ({ writer, count: writer.acknowledgedCount + WRITES_PER_STEP }));
   return waitFor(
     'The next write',
     TIMEOUT_MS,
-    () => writers.every((writer, i) => writer.acknowledgedCount >= targets[i]!) || null,
+    () => targets.every(({ writer, count }) => writer.acknowledgedCount >= count) || null,
   );
 }
 

@@ -59,8 +59,9 @@ export async function run(context: CommandContext, options: LogsOptions): Promis
   const readers = new Map<string, LogReader>();
   do {
     for (const log of listLogs().filter(isChosen)) {
-      if (!readers.has(log.file)) readers.set(log.file, new LogReader(log.file, options.lines));
-      const lines = await readers.get(log.file)!.readNewLines();
+      const reader = readers.get(log.file) ?? new LogReader(log.file, options.lines);
+      readers.set(log.file, reader);
+      const lines = await reader.readNewLines();
       context.terminal.out(lines.map(line => `${format(log, line)}\n`).join(''));
     }
     if (options.follow) await sleep(POLL_MS, signal);

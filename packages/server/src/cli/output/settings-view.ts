@@ -51,10 +51,10 @@ export function listSettingRows({ members }: SettingsResponse, names: readonly s
 /** Lists one of Understudy's settings for each process that uses it. */
 export function listOwnSettingRows({ processes }: SettingsResponse, name: SettingKey): readonly SettingRow[] {
   const { applies } = getSettingScope(name);
-  return Object.keys(processes)
-    .sort()
-    .flatMap(member => {
-      const setting = findProcessSetting(processes[member]!, name);
+  return Object.entries(processes)
+    .sort(([a], [b]) => (a < b ? -1 : 1))
+    .flatMap(([member, report]) => {
+      const setting = findProcessSetting(report, name);
       if (setting === null) return [];
       const source = applies === 'at-creation' ? `${setting.source} (read only for a new cluster)` : setting.source;
       const isPendingRestart = setting.awaitsRestart ?? false;

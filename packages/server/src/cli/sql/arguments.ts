@@ -44,10 +44,11 @@ export function parseSqlClientArguments(args: readonly string[]): SqlClientArgum
     if (!Object.hasOwn(OPTIONS, name)) throw needsPsqlError(rawName);
     if (OPTIONS[name as keyof typeof OPTIONS].type === 'string' && value === undefined)
       throw needsPsqlError(`${rawName} without a value`);
-    if (name === 'command' || name === 'file') actions.push({ kind: name, value: value! });
+    if (value === undefined) values.set(name, value);
+    else if (name === 'command' || name === 'file') actions.push({ kind: name, value });
     else if (name === 'set' || name === 'variable') {
-      const match = /^ON_ERROR_STOP=(?:(1|on|true|yes|)|0|off|false|no)$/i.exec(value!);
-      if (match === null) throw needsPsqlError(`${rawName} ${value!.split('=')[0]}`);
+      const match = /^ON_ERROR_STOP=(?:(1|on|true|yes|)|0|off|false|no)$/i.exec(value);
+      if (match === null) throw needsPsqlError(`${rawName} ${value.split('=')[0]}`);
       stopsOnError = match[1] !== undefined;
     } else values.set(name, value);
   }

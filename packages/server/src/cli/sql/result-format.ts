@@ -22,13 +22,13 @@ export function formatResult({ columns, rows, tag }: StatementResult, format: Re
   const footer = isTuplesOnly ? [] : [`(${rows.length} row${rows.length === 1 ? '' : 's'})`];
   if (separator !== null)
     return [...[...(isTuplesOnly ? [] : [names]), ...rows].map(row => row.join(separator)), ...footer, ...tagLines];
-  const widths = names.map((name, i) => rows.reduce((width, row) => Math.max(width, row[i]?.length ?? 0), name.length));
-  const titles = names.map((name, i) => name.padStart((widths[i]! + name.length) >> 1).padEnd(widths[i]!));
-  const header = [` ${titles.join(' | ')} `, widths.map(width => '-'.repeat(width + 2)).join('+')];
-  const pad = (value: string | null, i: number): string =>
-    NUMERIC_TYPES.has(columns[i]!.dataTypeID)
-      ? (value ?? '').padStart(widths[i]!)
-      : (value ?? '').padEnd(i === columns.length - 1 ? 0 : widths[i]!);
-  const body = rows.map(row => ` ${row.map(pad).join(' | ')}`);
+  const layout = columns.map(({ name, dataTypeID }, i) => {
+    const width = rows.reduce((widest, row) => Math.max(widest, row[i]?.length ?? 0), name.length);
+    const pad = (value: string): string =>
+      NUMERIC_TYPES.has(dataTypeID) ? value.padStart(width) : value.padEnd(i === columns.length - 1 ? 0 : width);
+    return { title: name.padStart((width + name.length) >> 1).padEnd(width), rule: '-'.repeat(width + 2), pad };
+  });
+  const header = [` ${layout.map(({ title }) => title).join(' | ')} `, layout.map(({ rule }) => rule).join('+')];
+  const body = rows.map(row => ` ${layout.map(({ pad }, i) => pad(row[i] ?? '')).join(' | ')}`);
   return [...(isTuplesOnly ? [] : header), ...body, ...footer, '', ...tagLines];
 }

@@ -112,7 +112,7 @@ export class ArchiverProcess {
         inputs: {},
       });
     this.#status = {
-      to: archiver.location.split('?')[0]!,
+      to: archiver.location.replace(/\?.*/s, ''),
       ...UNKNOWN_CONTENTS,
       ...this.#status,
       state: 'failing',

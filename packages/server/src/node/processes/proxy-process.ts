@@ -268,9 +268,10 @@ export class ProxyProcess {
     const [previous, largest] = [this.#full, full && findLargestGroup(full.groups)];
     this.#stats = stats;
     this.#full = full && largest && { maxClients: full.maxClients, largest };
-    if (!previous === !this.#full) return;
+    const shown = this.#full ?? previous;
+    if (!shown || (previous && this.#full)) return;
     const code = 'router-full';
-    const details = describeFullRouter((this.#full ?? previous)!, this.#proxyOptions.name ?? '');
+    const details = describeFullRouter(shown, this.#proxyOptions.name ?? '');
     const event = this.#full
       ? createUnsavedEvent('alarm', null, formatAlarm(code, details))
       : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(code, details, { kind: 'cleared' }));

@@ -31,10 +31,11 @@ export class WorkerStatsAggregator {
     const [first, ...others] = [...running, ...this.#exitedWorkerStats];
     if (first === undefined) return null;
     // The groups of only some workers could name the wrong application as the largest.
-    const full = running.every(each => each.full) ? running[0]?.full : undefined;
+    const fullWorkers = running.flatMap(each => each.full ?? []);
+    const full = fullWorkers.length === running.length ? fullWorkers[0] : undefined;
     return {
       ...others.reduce(addStats, first),
-      full: full && { ...full, groups: running.flatMap(each => each.full!.groups) },
+      full: full && { ...full, groups: fullWorkers.flatMap(each => each.groups) },
     };
   }
 }

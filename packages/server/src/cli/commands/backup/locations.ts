@@ -54,7 +54,7 @@ export function joinAddress(address: string, name: string): string {
 
 /** Returns the address for messages, without a bucket's options. */
 export function displayAddress(address: string): string {
-  return address.startsWith('s3://') ? address.split('?')[0]! : address;
+  return address.startsWith('s3://') ? address.replace(/\?.*/s, '') : address;
 }
 
 /**
