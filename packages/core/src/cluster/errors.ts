@@ -59,6 +59,11 @@ export const ERROR_CATALOG = {
     action: 'Upgrade Understudy on this machine to that version or a later one. Nothing was touched.',
     exit: 'error',
   },
+  'format-unknown': {
+    message: 'This version of Understudy cannot read {what}: {why}.',
+    action: 'Another version has probably written it. Use that version on this machine too.',
+    exit: 'error',
+  },
   'data-unreachable': {
     message: 'The account {account}, which runs PostgreSQL, cannot access {path}.',
     action: 'Choose a directory that it can access, or run as an ordinary user.',
@@ -366,6 +371,11 @@ export const ERROR_CATALOG = {
   'api-refused': {
     message: 'The server refused: {why}.',
     action: 'Operations need the token of the data directory; pass --data or set UNDERSTUDY_TOKEN.',
+    exit: 'error',
+  },
+  'other-version-error': {
+    message: 'The server runs another version, and reports: {message}',
+    action: 'It advises: {action}',
     exit: 'error',
   },
   'bad-token': {

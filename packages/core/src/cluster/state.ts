@@ -414,6 +414,29 @@ export interface MemberReport {
    * this delay, or earlier if something happens.
    */
   readonly idleExtensionMs?: number;
+  /** Set by the receiver on the result of `createUnreadableReport`. */
+  readonly isUnreadable?: true;
+}
+
+/**
+ * Returns what an agent gets in place of a report that does not fit the schema. That report has renewed its sender's
+ * lease, so it must not count as silence. It shows neither a vote, nor data, nor a failure that justifies an election.
+ */
+export function createUnreadableReport(id: MemberId): MemberReport {
+  return {
+    id,
+    isUnreadable: true,
+    sequence: 0,
+    promisedTerm: 0,
+    systemId: null,
+    server: { kind: 'unresponsive', was: 'replica', forMs: 0 },
+    noProgressMs: 0,
+    operation: null,
+    postmasterPid: null,
+    serverVersion: null,
+    openTerm: null,
+    alarms: [],
+  };
 }
 
 export interface CancelledReaders {

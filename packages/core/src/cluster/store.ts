@@ -1,6 +1,7 @@
 // The interface of the store (what Patroni calls the DCS), through which members share the cluster state and their
 // reports.
 
+import type { MemberId } from './member.ts';
 import type { ClusterState, MemberReport } from './state.ts';
 
 /** The cluster state, with the revision that compare-and-swap checks. */
@@ -20,6 +21,8 @@ export interface StoreListener {
   onState(current: VersionedState): void;
   /** Called with each member's report, including the watcher's own. */
   onReport(report: MemberReport): void;
+  /** Called instead of `onReport` if a member's report does not fit the schema. */
+  onUnreadableReport?(id: MemberId): void;
 }
 
 /**

@@ -12,7 +12,7 @@ import {
 } from '@understudy/core/cluster';
 import type { PersistedMemberState } from '@understudy/core/failover';
 import { buildTopology } from '@understudy/core/routing';
-import { parseClusterState } from '@understudy/core/schemas';
+import { parseClusterState, parseMemberReport } from '@understudy/core/schemas';
 import { writeFileAtomically } from '@understudy/os';
 import { readFileSync } from '@understudy/os/fs';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
@@ -97,7 +97,9 @@ export function mirrorRouterViewToDisk(paths: ClusterPaths, prefix: string, stor
 export function readRouterView(paths: ClusterPaths, prefix: string): RouterView | null {
   try {
     const view = parseJsonWithLsns(readFileSync(paths.viewCopy, 'utf8')) as RouterView;
-    return view.prefix === prefix ? { prefix, state: parseClusterState(view.state), reports: [...view.reports] } : null;
+    return view.prefix === prefix
+      ? { prefix, state: parseClusterState(view.state), reports: view.reports.map(parseMemberReport) }
+      : null;
   } catch {
     return null;
   }

@@ -29,7 +29,7 @@ import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
-import { parseRemoteEvent } from './proxy-messages.ts';
+import { parseMemberSettings, parseRemoteEvent } from './proxy-messages.ts';
 import { buildClusterAccess, buildProxyOptions } from './proxy-options.ts';
 import { EVENTS_TOPIC, HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
@@ -80,8 +80,9 @@ export async function superviseMember(
   const remoteSettings = new Map<string, ProcessSettings>();
   const stopWatchingSettings = store.watchTopicMessages(({ topic, from, content }) => {
     if (topic !== SETTINGS_TOPIC) return;
-    if (content === null) remoteSettings.delete(from);
-    else remoteSettings.set(from, { named: {}, ...(content as Omit<ProcessSettings, 'named'>) });
+    // The previous settings must not stay if the new ones are unreadable.
+    remoteSettings.delete(from);
+    if (content !== null) remoteSettings.set(from, parseMemberSettings(content));
   });
   await join(configured, context, resources, events, remoteSettings);
   const config = withClusterTimings(configured, store.current.state);
@@ -121,6 +122,7 @@ export async function superviseMember(
     storeContact: () => ({
       member: name,
       ...store.contact,
+      unreadableKeys: store.unreadableKeys,
       sinceLeadershipProofMs: roleCheck.msSinceProven('primary'),
     }),
     beforeStop: async () => {

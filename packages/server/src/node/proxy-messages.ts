@@ -15,21 +15,11 @@ import {
   type RouterTraffic,
   type TenantUsage,
 } from '@understudy/core/routing';
+import { objectOf } from '@understudy/core/schemas';
 import type { ClientsResponse } from '@understudy/proxy/activity';
 import * as z from 'zod';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
-
-/** A schema for each field of `T`. The schema of an optional field must be optional too. */
-type FieldSchemas<T> = {
-  [Key in keyof T]-?: undefined extends T[Key] ? z.ZodOptional<z.ZodType<T[Key]>> : z.ZodType<T[Key]>;
-};
-
-/**
- * Does not compile unless the fields are exactly those of `T`. The types cannot be inferred from the schemas instead,
- * because `isolatedDeclarations` forbids that for exports, and the OpenAPI description is generated from them.
- */
-const objectOf = <T>(fields: FieldSchemas<T>) => z.looseObject(fields) as z.ZodType as z.ZodType<T>;
 
 const [count, text] = [z.number(), z.string()];
 const counts = z.record(text, count);
@@ -131,6 +121,15 @@ const settingsSchema = z.object({
   named: z.record(text, text),
   problem: text.nullable(),
 });
+
+// An earlier build reports no `named`.
+const memberSettingsSchema = settingsSchema.extend({
+  role: z.literal('members'),
+  named: settingsSchema.shape.named.default({}),
+});
+
+/** Parses the settings that a member reports, which have the same form as a proxy's. Throws `ZodError`. */
+export const parseMemberSettings = (content: unknown): ProcessSettings => memberSettingsSchema.parse(content);
 
 const progressSchema = z.object({
   settings: settingsSchema.optional().catch(undefined),

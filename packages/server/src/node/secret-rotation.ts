@@ -5,6 +5,7 @@
 
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
+import * as z from 'zod';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
@@ -60,7 +61,7 @@ export async function runSecretRotation(
 ): Promise<void> {
   const memberGenerations = new Map<string, number>();
   const unwatch = store.watchTopicMessages(({ topic, from, content }) => {
-    if (topic === SECRETS_TOPIC) memberGenerations.set(from, Number(content));
+    if (topic === SECRETS_TOPIC) memberGenerations.set(from, z.number().parse(content ?? 0));
   });
   let lastMessage = '';
   const pollOnce = async (): Promise<void> => {

@@ -30,6 +30,8 @@ export interface StoreContact {
   readonly sinceContactMs: number;
   /** The cause, in case the contact is lost. */
   readonly problem: EtcdProblem;
+  /** The keys in etcd whose values this member cannot read. */
+  readonly unreadableKeys?: readonly (readonly [key: string, why: string])[];
   /** The age of the last test commit that showed this member to be the primary. Infinite if there was none. */
   readonly sinceLeadershipProofMs: number;
 }

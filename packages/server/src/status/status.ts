@@ -85,6 +85,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt, exceptions };
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = [
+    ...unreadableKeyAlarms(inputs),
     ...partAlarms(inputs, members),
     ...routerAlarms(inputs),
     ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
@@ -230,7 +231,7 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): readonly Ala
   ];
 }
 
-const STORE_ALARMS: Readonly<Record<EtcdProblem, AlarmCode>> = {
+const STORE_ALARMS: Readonly<Record<Exclude<EtcdProblem, 'unreadable'>, AlarmCode>> = {
   unreachable: 'store-unheard',
   'no-quorum': 'store-unheard',
   'no-space': 'store-full',
@@ -239,9 +240,15 @@ const STORE_ALARMS: Readonly<Record<EtcdProblem, AlarmCode>> = {
 
 function storeAlarms(inputs: StatusInputs): readonly Alarm[] {
   const { storeContact } = inputs;
-  return storeContact && hasLostStoreContact(inputs)
+  return storeContact && storeContact.problem !== 'unreadable' && hasLostStoreContact(inputs)
     ? [{ member: storeContact.member, code: STORE_ALARMS[storeContact.problem] }]
     : [];
+}
+
+function unreadableKeyAlarms({ storeContact }: StatusInputs): readonly Alarm[] {
+  if (!storeContact?.unreadableKeys?.length) return [];
+  const why = storeContact.unreadableKeys.map(([key, cause]) => `${key} (${cause})`).join(', ');
+  return [{ member: storeContact.member, code: 'store-unreadable' satisfies AlarmCode, details: { why } }];
 }
 
 function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {

@@ -38,6 +38,8 @@ function describeStoreProblem({ member, problem, sinceContactMs }: StoreContact)
       return `etcd has exceeded its space quota (NOSPACE), and has taken no write for ${duration}.`;
     case 'rolled-back':
       return 'etcd was restored from an old snapshot, or has lost its data.';
+    case 'unreadable':
+      return `${member} cannot read the state of the cluster in etcd.`;
     default:
       return problem satisfies never;
   }

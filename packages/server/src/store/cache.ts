@@ -50,6 +50,11 @@ export class StoreCache {
     notifyListeners(this.#listeners, listener => listener.onReport(report));
   }
 
+  applyUnreadableReport(id: MemberId): void {
+    this.#reports.delete(id);
+    notifyListeners(this.#listeners, listener => listener.onUnreadableReport?.(id));
+  }
+
   removeReport(id: MemberId): void {
     this.#reports.delete(id);
   }

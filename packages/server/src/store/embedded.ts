@@ -12,7 +12,7 @@ import {
   UnderstudyError,
   type VersionedState,
 } from '@understudy/core/cluster';
-import { parseClusterState } from '@understudy/core/schemas';
+import { describeParseError, parseClusterState } from '@understudy/core/schemas';
 import { explainDeniedAccess, SerialQueue } from '@understudy/os';
 import { readFile, rename, rm, stat, writeFile } from '@understudy/os/fs';
 import { StoreCache } from './cache.ts';
@@ -126,11 +126,6 @@ export async function readStateFile(path: string): Promise<VersionedState> {
   try {
     return { revision, state: parseClusterState(state) };
   } catch (error) {
-    throw new UnderstudyError('state-corrupt', { path, why: formatFirstIssue(error) }, { cause: error });
+    throw new UnderstudyError('state-corrupt', { path, why: describeParseError(error) }, { cause: error });
   }
-}
-
-function formatFirstIssue(error: unknown): string {
-  const issue = (error as { issues?: { path: PropertyKey[]; message: string }[] }).issues?.[0];
-  return issue ? `${issue.path.join('.') || 'the document'}: ${issue.message}` : String(error);
 }

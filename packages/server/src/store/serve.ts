@@ -1,6 +1,13 @@
 // The server side of store access over IPC. `RemoteStore` is the other end.
 
-import type { MemberId, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
+import {
+  createUnreadableReport,
+  type MemberId,
+  type MemberReport,
+  type Store,
+  type StoreListener,
+  type VersionedState,
+} from '@understudy/core/cluster';
 import type { IpcLink, MessageFromStore, StoreRequest } from './link.ts';
 
 /**
@@ -18,6 +25,10 @@ export function serveStore(
     onState: state => forwarder.onState(state),
     onReport: report => {
       if (report.id !== member?.id) forwarder.onReport(report);
+    },
+    // Only agents count on leases. A router continues as it does when an agent is silent.
+    onUnreadableReport: id => {
+      if (member && id !== member.id) forwarder.onReport(createUnreadableReport(id));
     },
   });
   link.onMessage(message => {

@@ -626,6 +626,14 @@ test.each<[Partial<StoreContact>, string, boolean]>([
   expect(checkHealth(status, { path: 'primary', member: 'n1', maxLagBytes: null }).ok).toBe(ok);
 });
 
+test('a value in etcd that cannot be read is an alarm that names its key', () => {
+  const contact = { unreadableKeys: [['notices/settings/n3', 'values: missing']] } as const;
+  expect(statusOf({ silentMs: 1, contact })).toMatchObject({
+    verdict: 'degraded',
+    alarms: [{ code: 'store-unreadable', message: expect.stringContaining('notices/settings/n3 (values: missing)') }],
+  });
+});
+
 describe('blocked writes', () => {
   const stopped = { kind: 'stopped', cleanShutdown: true, timeline: 1, checkpointLsn: 0n, crashed: false } as const;
   const hung = { kind: 'unresponsive', forMs: 900, was: 'replica' } as const;

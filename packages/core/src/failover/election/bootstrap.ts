@@ -31,7 +31,7 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
   if (membersWithData.length > 1 && membersWithData.includes(view.self))
     return [createAlarmDecision('several-data-directories', { members: membersWithData.join(', ') })];
   const ids = Object.keys(state.members).sort();
-  const reporting = ids.filter(id => isMemberLive(view, id, nowMs));
+  const reporting = ids.filter(id => isMemberLive(view, id, nowMs) && !getMemberReport(view, id)?.isUnreadable);
   const expected = state.creation === undefined ? 1 : Math.max(state.creation.members, ids.length);
   // Agents start at slightly different times, which is no reason for an alarm.
   const isOverdue = nowMs - view.local.startedAtMs > view.config.replicaTimeoutMs;

@@ -110,7 +110,8 @@ export function findFurthestWalEnd(votes: readonly ElectionVote[]): WalPosition 
  * which may therefore have written any amount of WAL since that report.
  */
 export function estimateLostWalBytes(view: AgentView, rule: QuorumRule, walEnd: WalPosition): number | null {
-  const { server, isPaused } = getMemberReport(view, rule.primary) ?? {};
+  const { server, isPaused, isUnreadable } = getMemberReport(view, rule.primary) ?? {};
+  if (isUnreadable) return null;
   if (isPaused && server?.kind !== 'stopped' && server?.kind !== 'replica') return null;
   const reportedFlushLsn = view.local.primaryFlush?.term === rule.term ? view.local.primaryFlush.lsn : null;
   if (server?.kind === 'replica' && server.walEnd !== null && reportedFlushLsn === null)

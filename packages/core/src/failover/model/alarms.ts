@@ -53,6 +53,7 @@ export type AlarmCode =
   | 'store-unheard'
   | 'store-full'
   | 'store-rolled-back'
+  | 'store-unreadable'
   | 'archive-failing'
   | 'archive-refused'
   | 'archive-unrestorable'
@@ -447,6 +448,14 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect: WITHOUT_STORE,
     remedy: 'Follow "When etcd is lost" in docs/operating/three-machines.md. Do not restart the members before that.',
     cleared: 'The etcd cluster has the latest state again.',
+  },
+  'store-unreadable': {
+    problem: '{member} cannot read a value in etcd, which another version of Understudy has probably written.',
+    effect:
+      'A failover may be impossible, and status may be incomplete. Writes and reads continue while the primary has a synchronous standby.',
+    remedy:
+      'Run the same version on all members and proxies: finish the upgrade, or go back. The cause names the key, which ends with the name of its writer unless it is the state.',
+    cleared: '{member} can read all values in etcd again.',
   },
   'archive-failing': {
     problem: 'WAL archiving is failing.',

@@ -38,8 +38,9 @@ export function describeProtectionGap(rule: QuorumRule, getReport: ReportLookup)
 /** A walreceiver notices the loss of the primary's machine well within this time. */
 const MAX_UNOBSERVED_MS = 5000;
 
-/** Returns a clause if this synchronous standby streamed from the primary long after its last report, or null. */
+/** Returns a clause if this synchronous standby streamed from the primary long after its last readable report. */
 export function describeUnobservedPeriod({ self, members, local }: AgentView, rule: QuorumRule): string | null {
+  if (members[rule.primary]?.report.isUnreadable) return `the reports of ${rule.primary} could not be read`;
   const reportedAtMs = members[rule.primary]?.lastSeenAtMs ?? local.startedAtMs;
   return rule.cohort.includes(self) && (local.lastStreamedAtMs[self] ?? 0) - reportedAtMs > MAX_UNOBSERVED_MS
     ? `${rule.primary} ran without reports on its settings`

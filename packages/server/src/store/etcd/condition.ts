@@ -3,8 +3,11 @@
 import type { VersionedState } from '@understudy/core/cluster';
 import { getHighestTerm } from '@understudy/core/failover';
 
-/** `rolled-back` means that etcd has lost a state that this process has seen, as after the restore of a snapshot. */
-export type EtcdProblem = 'unreachable' | 'no-quorum' | 'no-space' | 'rolled-back';
+/**
+ * `rolled-back` means that etcd has lost a state that this process has seen, as after the restore of a snapshot.
+ * `unreadable` means that its state does not fit this version's schema.
+ */
+export type EtcdProblem = 'unreachable' | 'no-quorum' | 'no-space' | 'rolled-back' | 'unreadable';
 
 /** The revision of a state that comes from a copy on disk. It is below that of any key, because etcd begins at 2. */
 export const COPY_REVISION = 1;

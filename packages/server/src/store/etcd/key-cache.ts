@@ -1,11 +1,19 @@
 // The local cache of the cluster's keys in etcd, kept up to date by an etcd watch.
 
-import { type ClusterState, type MemberReport, UnderstudyError, type VersionedState } from '@understudy/core/cluster';
-import { parseClusterState } from '@understudy/core/schemas';
+import { type ClusterState, UnderstudyError, type VersionedState } from '@understudy/core/cluster';
+import { describeParseError, parseClusterState, parseMemberReport } from '@understudy/core/schemas';
+import * as z from 'zod';
 import { StoreCache } from '../cache.ts';
 import { notifyListeners } from '../listeners.ts';
-import { decodeEtcdValue, type EtcdKeyValue, type EtcdValueEnvelope, fromBase64, type WriteId } from './values.ts';
+import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type WriteId } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
+
+/** These bound the alarms, because a proxy chooses the names and contents of its keys. */
+const MAX_UNREADABLE_KEYS = 100;
+const MAX_CAUSE_LENGTH = 300;
+
+const storedStateSchema = z.object({ state: z.looseObject({ schema: z.number() }) });
+const broadcastsSchema = z.array(z.unknown());
 
 /**
  * A message that a process publishes to the cluster's other processes through etcd, under a topic. `from` identifies
@@ -17,6 +25,7 @@ export interface TopicMessage {
   readonly content: unknown;
 }
 
+/** A listener parses the content of its topics. If it throws, the message's key counts as unreadable. */
 export type TopicMessageListener = (topicMessage: TopicMessage) => void;
 
 /** The value of the state key. `change` is a unique ID of the write that produced it. */
@@ -41,9 +50,21 @@ export class EtcdKeyCache {
   readonly #lastWriteByKey = new Map<string, WriteId>();
   /** The members whose reports have expired while they had to be kept, or null if reports are not being kept. */
   #expiredReports: Set<string> | null = null;
+  readonly #unreadable = new Map<string, string>();
+  #stateError: UnderstudyError | null = null;
 
   constructor(prefix: string) {
     this.#prefix = prefix;
+  }
+
+  /** The keys below the prefix whose latest value does not fit its schema. */
+  get unreadableKeys(): readonly (readonly [key: string, why: string])[] {
+    return [...this.#unreadable];
+  }
+
+  /** Set while etcd holds an unreadable state, so that the cached one is outdated. */
+  get stateError(): UnderstudyError | null {
+    return this.#stateError;
   }
 
   /**
@@ -52,7 +73,13 @@ export class EtcdKeyCache {
    */
   watchTopicMessages(listener: TopicMessageListener): () => void {
     this.#listeners.add(listener);
-    for (const topicMessage of this.#topicMessages.values()) listener(topicMessage);
+    for (const [relativeKey, topicMessage] of this.#topicMessages) {
+      try {
+        listener(topicMessage);
+      } catch (error) {
+        this.#recordUnreadable(relativeKey, error);
+      }
+    }
     return () => this.#listeners.delete(listener);
   }
 
@@ -84,73 +111,105 @@ export class EtcdKeyCache {
     const removed = [
       ...[...this.cache.reportedMemberIds].map(id => `members/${id}`),
       ...this.#topicMessages.keys(),
+      ...this.#unreadable.keys(),
     ].filter(relativeKey => !presentKeys.has(relativeKey));
     for (const relativeKey of removed) this.#remove(relativeKey);
     for (const keyValue of keyValues) this.applyEvent({ keyValue, deleted: false }, isFirstSnapshot);
   }
 
   /**
-   * Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with
-   * the last readable state. Throws `state-newer` only if the state has a newer schema and no state is cached yet.
+   * Applies one watch event. A value that cannot be parsed is listed in `unreadableKeys` until it is replaced or
+   * deleted. Throws like `decodeState` only if the state is unreadable and none is cached yet.
    */
   applyEvent({ keyValue, deleted }: EtcdKeyEvent, skipsBroadcasts: boolean = false): void {
     const relativeKey = this.#relativeKey(keyValue);
+    if (deleted) return this.#remove(relativeKey);
+    // A newer version may have keys of other kinds.
+    if (!/^(state$|members\/|notices\/|news\/)/.test(relativeKey)) return;
     try {
-      if (deleted) this.#remove(relativeKey);
-      else if (relativeKey === 'state') this.cache.applyState(this.decodeState(keyValue));
-      else if (skipsBroadcasts && relativeKey.startsWith('news/'))
-        this.#lastWriteByKey.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
-      else this.#applyValue(relativeKey, decodeEtcdValue(keyValue.value ?? ''));
+      if (relativeKey === 'state') {
+        this.cache.applyState(this.decodeState(keyValue));
+        this.#stateError = null;
+      } else {
+        const { stamp, content } = decodeEtcdValue(keyValue.value ?? '');
+        const previous = this.#lastWriteByKey.get(relativeKey);
+        if (previous?.by === stamp.by && previous.n >= stamp.n) return;
+        this.#lastWriteByKey.set(relativeKey, stamp);
+        if (!(skipsBroadcasts && relativeKey.startsWith('news/'))) this.#applyContent(relativeKey, content);
+      }
+      this.#unreadable.delete(relativeKey);
     } catch (error) {
-      const isNewerSchema = error instanceof UnderstudyError;
-      if (isNewerSchema && this.cache.state === null) throw error;
-      const message = isNewerSchema
-        ? `${error.message} ${error.action}`
-        : `the store holds something unreadable under ${relativeKey}: ${(error as Error).message}`;
-      process.stderr.write(`${message}\n`);
+      if (relativeKey === 'state' && error instanceof UnderstudyError) {
+        if (this.cache.state === null) throw error;
+        this.#stateError = error;
+      }
+      this.#recordUnreadable(relativeKey, error);
+      if (relativeKey.startsWith('members/')) this.cache.applyUnreadableReport(relativeKey.slice('members/'.length));
     }
   }
 
-  /** Decodes the state key. Throws `state-newer` or `ZodError`. */
+  /** Decodes the state key. Throws `state-newer` or `format-unknown`. */
   decodeState(keyValue: EtcdKeyValue): VersionedState {
-    const { state } = decodeEtcdValue(keyValue.value ?? '').content as { state: { schema?: unknown } };
-    if (typeof state.schema === 'number' && state.schema > 1)
-      throw new UnderstudyError('state-newer', { path: `${this.#prefix}state`, found: state.schema });
-    return { revision: Number(keyValue.mod_revision), state: parseClusterState(state) };
+    const path = `${this.#prefix}state`;
+    try {
+      const { state } = storedStateSchema.parse(decodeEtcdValue(keyValue.value ?? '').content);
+      if (state.schema > 1) throw new UnderstudyError('state-newer', { path, found: state.schema });
+      return { revision: Number(keyValue.mod_revision), state: parseClusterState(state) };
+    } catch (error) {
+      if (error instanceof UnderstudyError) throw error;
+      throw new UnderstudyError('format-unknown', { what: path, why: describeParseError(error) }, { cause: error });
+    }
+  }
+
+  #recordUnreadable(relativeKey: string, error: unknown): void {
+    const why = describeParseError(error).slice(0, MAX_CAUSE_LENGTH);
+    if (!this.#unreadable.has(relativeKey)) {
+      if (this.#unreadable.size >= MAX_UNREADABLE_KEYS) return;
+      process.stderr.write(`the store holds something unreadable under ${relativeKey}: ${why}\n`);
+    }
+    this.#unreadable.set(relativeKey, why);
   }
 
   #relativeKey({ key }: EtcdKeyValue): string {
     return fromBase64(key).slice(this.#prefix.length);
   }
 
-  #applyValue(relativeKey: string, { stamp, content }: EtcdValueEnvelope<unknown>): void {
-    const previous = this.#lastWriteByKey.get(relativeKey);
-    if (previous?.by === stamp.by && previous.n >= stamp.n) return;
-    this.#lastWriteByKey.set(relativeKey, stamp);
+  #applyContent(relativeKey: string, content: unknown): void {
     const [kind, topic, from] = relativeKey.split('/') as [string, string | undefined, string | undefined];
     if (kind === 'members') {
       this.#expiredReports?.delete(topic!);
-      this.cache.applyReport(content as MemberReport);
+      this.cache.applyReport(parseMemberReport(content));
     } else if (kind === 'notices' && topic !== undefined && from !== undefined) {
       const topicMessage = { topic, from, content };
       this.#topicMessages.set(relativeKey, topicMessage);
-      this.#notify(topicMessage);
+      this.#deliver([topicMessage]);
     } else if (kind === 'news' && topic !== undefined)
-      for (const payload of content as readonly unknown[])
-        this.#notify({ topic: 'news', from: topic, content: payload });
+      this.#deliver(broadcastsSchema.parse(content).map(payload => ({ topic: 'news', from: topic, content: payload })));
   }
 
-  #notify(topicMessage: TopicMessage): void {
-    notifyListeners(this.#listeners, listener => listener(topicMessage));
+  /** Gives every message to every listener, and then throws the first of their errors. */
+  #deliver(topicMessages: readonly TopicMessage[]): void {
+    const errors: unknown[] = [];
+    for (const topicMessage of topicMessages)
+      for (const listener of this.#listeners) {
+        try {
+          listener(topicMessage);
+        } catch (error) {
+          errors.push(error);
+        }
+      }
+    if (errors.length > 0) throw errors[0];
   }
 
   #remove(relativeKey: string): void {
+    this.#unreadable.delete(relativeKey);
     if (relativeKey.startsWith('members/')) {
       const id = relativeKey.slice('members/'.length);
       if (this.#expiredReports) this.#expiredReports.add(id);
       else this.cache.removeReport(id);
     }
     const topicMessage = this.#topicMessages.get(relativeKey);
-    if (topicMessage && this.#topicMessages.delete(relativeKey)) this.#notify({ ...topicMessage, content: null });
+    if (topicMessage && this.#topicMessages.delete(relativeKey))
+      notifyListeners(this.#listeners, listener => listener({ ...topicMessage, content: null }));
   }
 }

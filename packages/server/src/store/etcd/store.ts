@@ -113,7 +113,7 @@ export class EtcdStore implements Store {
    * is null.
    *
    * @param maySetUpRoles Whether `manageRoles` applies. By default, a caller that creates no state changes nothing.
-   * @throws `EtcdError`, `etcd-shared`, `state-newer`
+   * @throws `EtcdError`, `etcd-shared`, `state-newer`, `format-unknown`
    */
   static async open(options: EtcdStoreOptions, createInitialState: InitialStateFactory): Promise<EtcdStore>;
   static async open(
@@ -186,8 +186,13 @@ export class EtcdStore implements Store {
   get contact(): { readonly sinceContactMs: number; readonly problem: EtcdProblem } {
     return {
       sinceContactMs: monotonicMs() - Math.min(this.#receivedAtMs, this.#unconfirmedSinceMs),
-      problem: this.#isRolledBack ? 'rolled-back' : this.#writeProblem,
+      problem: this.#isRolledBack ? 'rolled-back' : this.#keyCache.stateError ? 'unreadable' : this.#writeProblem,
     };
+  }
+
+  /** See `EtcdKeyCache.unreadableKeys`. */
+  get unreadableKeys(): EtcdKeyCache['unreadableKeys'] {
+    return this.#keyCache.unreadableKeys;
   }
 
   /** The timeout follows the cluster's timings, which are known only once the store is open. */
@@ -312,6 +317,7 @@ export class EtcdStore implements Store {
     this.#unconfirmedSinceMs = Math.min(this.#unconfirmedSinceMs, sentAtMs);
     try {
       this.#requireNoRollback();
+      this.#requireReadableState();
       const { header } = await this.#lease.withLease(lease =>
         this.#gateway.call<{ header: { revision: string } }>('kv/put', { key, value, lease }),
       );
@@ -321,6 +327,7 @@ export class EtcdStore implements Store {
         throw error;
       }
       await this.#waitForWatch(Number(header.revision));
+      this.#requireReadableState();
     } catch (error) {
       this.#writeProblem = classifyEtcdError(error as Error);
       this.#keyCache.keepExpiredReports();
@@ -365,6 +372,11 @@ export class EtcdStore implements Store {
 
   #requireNoRollback(): void {
     if (this.#isRolledBack) throw new EtcdError('refused', 'etcd has lost the latest state of the cluster');
+  }
+
+  /** A stored write tells its writer that the cached state is current. An unreadable state may have a higher term. */
+  #requireReadableState(): void {
+    if (this.#keyCache.stateError) throw this.#keyCache.stateError;
   }
 
   #nextWriteId(): WriteId {

@@ -1,12 +1,17 @@
+import { randomUUID } from 'node:crypto';
 import type { Store } from '@understudy/core/cluster';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { EtcdCluster } from '../../../../../test/support/etcd-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
 import { until } from '../../../../../test/support/wait.ts';
+import { parseRemoteEvent } from '../../../src/node/proxy-messages.ts';
 import { EtcdGateway } from '../../../src/store/etcd/gateway.ts';
 import { EtcdStore, type EtcdStoreOptions } from '../../../src/store/etcd/store.ts';
+import { encodeEtcdValue, toBase64 } from '../../../src/store/etcd/values.ts';
+import { RemoteStore } from '../../../src/store/remote.ts';
+import { serveStore } from '../../../src/store/serve.ts';
 import { RecordingListener, testStoreContract } from '../../store/contract.ts';
-import { makeReport, threeMembers } from '../../store/fixture.ts';
+import { createLinkPair, makeReport, threeMembers } from '../../store/fixture.ts';
 
 let etcd: EtcdCluster;
 let clusters = 0;
@@ -61,10 +66,66 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const value = { stamp: { by: 'later', n: 1 }, content: { change: 'c', state: { ...state, schema: 2 } } };
     await etcd.request(0, 'kv/put', { key, value: Buffer.from(JSON.stringify(value)).toString('base64') });
     await expect(open()).rejects.toMatchObject({ code: 'state-newer' });
-    // The report comes back through the watch after the newer state, which shows that the watch still works.
-    await store.publishReport(makeReport('n1'));
+    await expect(store.publishReport(makeReport('n1'))).rejects.toMatchObject({ code: 'state-newer' });
     expect(store.current).toEqual({ revision, state });
     await expect(store.compareAndSwap(revision, state)).rejects.toMatchObject({ code: 'state-newer' });
+  });
+
+  const putAsOtherBuild = (name: string, content: unknown): Promise<unknown> =>
+    etcd.request(0, 'kv/put', {
+      key: toBase64(options().prefix + name),
+      value: encodeEtcdValue({ stamp: { by: randomUUID(), n: 1 }, content }),
+    });
+
+  test('another build: an unreadable state renews no lease, until the state is readable again', async () => {
+    useNewPrefix();
+    const store = await open();
+    const { state } = store.current;
+    await putAsOtherBuild('state', { state: { ...state, durability: { ...state.durability, mode: 'later' } } });
+    await expect(store.publishReport(makeReport('n1'))).rejects.toThrow('durability.mode');
+    expect([store.contact.problem, store.syncedAtMs]).toEqual(['unreadable', Number.NEGATIVE_INFINITY]);
+    await expect(open()).rejects.toMatchObject({ code: 'format-unknown' });
+    await putAsOtherBuild('state', { state: { ...state, later: 1 } });
+    await vi.waitFor(() => store.publishReport(makeReport('n1')), 60_000);
+    await store.compareAndSwap(store.current.revision, { ...store.current.state, paused: { atMs: 1 } });
+    expect((await store.read()).state).toMatchObject({ later: 1, paused: { atMs: 1 } });
+    expect(store.unreadableKeys).toEqual([]);
+  });
+
+  test.each<[string, object]>([
+    ['alarms', { alarms: undefined }],
+    ['server', { server: { kind: 'later' } }],
+    ['promisedTerm', { promisedTerm: '1' }],
+  ])('another build: a report with unreadable %s is only a sign of life for agents', async (field, change) => {
+    useNewPrefix();
+    const store = await open();
+    const [listener, agent, links] = [new RecordingListener(), new RecordingListener(), createLinkPair()];
+    store.watch(listener);
+    new RemoteStore(links[1]).watch(agent);
+    serveStore(store, links[0], { id: 'n1', onReport: () => undefined });
+    await putAsOtherBuild('members/n2', { ...makeReport('n2'), ...change });
+    await store.publishReport(makeReport('n1'));
+    expect(listener.reports.map(({ id }) => id)).toEqual(['n1']);
+    expect(store.unreadableKeys).toEqual([['members/n2', expect.stringContaining(field)]]);
+    await vi.waitFor(() => expect(agent.reports).toMatchObject([{ id: 'n2', isUnreadable: true }]), 60_000);
+
+    const extended = { ...makeReport('n2'), later: 1, alarms: ['later'], operation: { kind: 'later' } };
+    await putAsOtherBuild('members/n2', extended);
+    await store.publishReport(makeReport('n1'));
+    expect(listener.reports).toContainEqual(extended);
+    expect(store.unreadableKeys).toEqual([]);
+  });
+
+  test('another build: a message that its listener cannot parse is listed until its writer exits', async () => {
+    useNewPrefix();
+    const [store, other] = [await open(), await open()];
+    await other.publishTopicMessage('later', 'n2', {});
+    await store.publishReport(makeReport('n1'));
+    store.watchTopicMessages(({ content }) => content === null || parseRemoteEvent(content));
+    expect(store.unreadableKeys).toEqual([['notices/later/n2', expect.stringContaining('atMs')]]);
+    await other.close();
+    await store.publishReport(makeReport('n1'));
+    expect(store.unreadableKeys).toEqual([]);
   });
 
   test('a restored snapshot is used if it has the latest state, and refused if it has not', async () => {
