@@ -61,7 +61,7 @@ export class ClusterAccessController implements AccessController {
     await context.updateState(
       state => ({
         ...state,
-        access: { version: (state.access?.version ?? 0) + 1, ...change },
+        access: { ...state.access, textBeforeFile: undefined, version: (state.access?.version ?? 0) + 1, ...change },
         requiredFeatures: updateRequiredFeatures(state.requiredFeatures, 'access-rules', text !== null),
       }),
       `An operator ${text === null ? 'removed' : 'replaced'} the access rules (pg_hba.conf) of the cluster.`,

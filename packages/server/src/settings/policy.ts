@@ -40,7 +40,9 @@ export function withAgreedPolicy(state: ClusterState, processes: Readonly<Record
     if (text === undefined || text === before[key] || others.some(other => other !== text)) continue;
     if (text.length <= MAX_VALUE_LENGTH && parseSetting(key, text).problem === undefined) adopted[key] = text;
   }
-  return isDeepStrictEqual(adopted, before) ? state : { ...state, settings: { version: version + 1, values, adopted } };
+  return isDeepStrictEqual(adopted, before)
+    ? state
+    : { ...state, settings: { ...state.settings, version: version + 1, values, adopted } };
 }
 
 /** False while a member names the current archive, or may do so, like those that start later after a power loss. */

@@ -122,7 +122,7 @@ export function withSharedChanges(state: ClusterState, changes: SettingChanges, 
     'shared-settings',
     Object.keys(values).length > 0,
   );
-  const next = { ...state, requiredFeatures, settings: { version: version + 1, values, adopted } };
+  const next = { ...state, requiredFeatures, settings: { ...state.settings, version: version + 1, values, adopted } };
   return { ...next, durability: configureDurability(next, configured, Object.keys(changes)) };
 }
 

@@ -138,3 +138,10 @@ test('G19: the removal of a line whose value the cluster keeps is reported', () 
   const n1 = reportProcessSettings({ role: 'members', started, current, state: KEPT, problem: null });
   expect(describeUnappliedSettings({ n1 })).toContain('the cluster has 90d');
 });
+
+test('a change of the settings keeps the fields of another version', () => {
+  const state = { ...STATE, settings: { version: 1, values: {}, later: 1 } };
+  const agreed = withAgreedPolicy(state, { all: { role: 'members', named: { 'failover.profile': 'tolerant' } } });
+  for (const { settings } of [agreed, withSharedChanges(state, { acks: '2' }, DEFAULT_SETTINGS)])
+    expect(settings).toMatchObject({ version: 2, later: 1 });
+});

@@ -78,7 +78,7 @@ function withSourceRules(state: ClusterState, { accessRules }: SourceConfigurati
   if (hasOwnRules || accessRules === undefined || accessRules === text) return state;
   return {
     ...state,
-    access: { version: version + 1, text: accessRules },
+    access: { ...state.access, textBeforeFile: undefined, version: version + 1, text: accessRules },
     requiredFeatures: updateRequiredFeatures(state.requiredFeatures, 'access-rules', accessRules !== null),
   };
 }
