@@ -10,7 +10,7 @@ const bundle = join(dist, 'bundle');
 /** The command and the programs that it starts. */
 const PROGRAMS = ['cli/main', 'agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread', 'testing/guardian'];
 /** The package's dependencies are loaded from node_modules on demand. Its development dependencies are bundled. */
-const { dependencies } = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'));
+const { dependencies, version: packageVersion } = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'));
 
 const entryPoint = program => ({ in: join(dist, `${program}.js`), out: program.replaceAll('/', '-') });
 
@@ -48,7 +48,11 @@ const { metafile } = await build({
   lineLimit: 120,
   // `pg` checks whether it runs on Cloudflare. On Node.js versions without `navigator`, that check would load all of
   // fetch.
-  define: { navigator: 'bundleNavigator', 'import.meta.url': 'bundleUrl' },
+  define: {
+    navigator: 'bundleNavigator',
+    'import.meta.url': 'bundleUrl',
+    'process.env.BUNDLED_VERSION': JSON.stringify(packageVersion),
+  },
   banner: {
     js: `'use strict'; const bundleUrl = require('node:url').pathToFileURL(__filename).href;
 const bundleNavigator = { userAgent: 'Node.js' };`,

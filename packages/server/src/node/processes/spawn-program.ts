@@ -4,6 +4,7 @@
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../../program-url.ts';
+import { SUPERVISOR_VERSION_ENV } from '../../store/process-link.ts';
 import { buildChildEnvironment } from './environment.ts';
 
 /**
@@ -62,7 +63,7 @@ function forkProgram(program: string, inheritedFds: readonly number[], env?: Nod
       ...(program === 'proxy/main' ? PROXY_V8_FLAGS : []),
       ...(import.meta.url.endsWith('.ts') ? ['--import', 'tsx', '--conditions=source'] : []),
     ],
-    env: { ...buildChildEnvironment(program, process.env), ...env },
+    env: { ...buildChildEnvironment(program, process.env), ...SUPERVISOR_VERSION_ENV, ...env },
     detached: true,
   });
 }

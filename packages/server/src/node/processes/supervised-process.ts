@@ -5,7 +5,7 @@ import type { ChildProcess } from 'node:child_process';
 import { backoffMs } from '@understudy/core/cluster';
 import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
 import type { IpcLink } from '../../store/link.ts';
-import { createLinkToChild } from '../../store/process-link.ts';
+import { createLinkToChild, OTHER_VERSION_CAUSE, OTHER_VERSION_EXIT_CODE } from '../../store/process-link.ts';
 import { spawnProgram } from './spawn-program.ts';
 
 const MIN_BACKOFF_MS = 100;
@@ -96,7 +96,10 @@ export class SupervisedProcess {
     const child = this.#fork(handleExit);
     if (!child) return;
     this.#process = child;
-    child.once('exit', (code, signal) => handleExit(signal ? `killed by ${signal}` : `exit code ${code}`));
+    child.once('exit', (code, signal) => {
+      if (code === OTHER_VERSION_EXIT_CODE) handleExit(OTHER_VERSION_CAUSE);
+      else handleExit(signal ? `killed by ${signal}` : `exit code ${code}`);
+    });
     this.#options.onStart(createLinkToChild(child), child.pid!);
   }
 

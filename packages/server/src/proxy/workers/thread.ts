@@ -2,12 +2,14 @@
 
 import { parentPort, workerData } from 'node:worker_threads';
 import { openChannel } from '../../store/link.ts';
+import { exitUnlessSupervisorVersion } from '../../store/process-link.ts';
 import { createMessagePortLink } from './port-link.ts';
 import { runProxyWorker } from './serve.ts';
 import { ThreadWorkerContext, type WorkerThreadData } from './thread-context.ts';
 
 function main(): void {
   if (parentPort === null) throw new Error('this program is started by the coordinator of the workers only');
+  exitUnlessSupervisorVersion();
   const { startMessage, ...threadData } = workerData as WorkerThreadData;
   const link = createMessagePortLink(parentPort);
   runProxyWorker(startMessage, link, new ThreadWorkerContext(threadData, openChannel(link, 'peers')));

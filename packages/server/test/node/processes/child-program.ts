@@ -1,5 +1,8 @@
 // A child process for the tests of SupervisedProcess. It writes output, crashes or exits as instructed over IPC.
 
+import { createLinkToParent } from '../../../src/store/process-link.ts';
+
+createLinkToParent();
 process.on('message', (message: { kind: string; bytes?: number }) => {
   switch (message.kind) {
     case 'talk':

@@ -15,12 +15,13 @@ interface ChildHistory {
   readonly received: unknown[];
 }
 
-function startChild(logFile: string): ChildHistory {
+function startChild(logFile: string, env: NodeJS.ProcessEnv = {}): ChildHistory {
   const history = { links: [] as IpcLink[], pids: [] as number[], exits: [] as string[], received: [] as unknown[] };
   const child = new SupervisedProcess({
     name: 'test',
     programPath: '../test/node/processes/child-program',
     logFile,
+    env,
     onStart: (link, pid) => {
       history.links.push(link);
       history.pids.push(pid);
@@ -46,6 +47,12 @@ describe('a supervised process', () => {
     await waitForStarts(history, 3);
     expect(history.exits).toEqual(['exit code 3', 'killed by SIGKILL']);
     expect(new Set(history.pids).size).toBe(3);
+  });
+
+  test('does not run under a supervisor of another version', async () => {
+    const { exits, received } = startChild(join(testDirectory(), 'child.log'), { PG_UNDERSTUDY_SUPERVISOR: '0.0.1' });
+    await until('a start or an exit', () => exits.length + received.length > 0);
+    expect([received, exits[0]]).toEqual([[], expect.stringContaining('restart Understudy')]);
   });
 
   test('exits on request, is not restarted, and can be stopped twice', async () => {
