@@ -14,6 +14,7 @@ export * from './extensions.ts';
 export * from './failover-config.ts';
 export * from './failover-timing.ts';
 export * from './glossary.ts';
+export * from './json-shape.ts';
 export * from './lsn.ts';
 export * from './major-upgrade.ts';
 export * from './managed-roles.ts';

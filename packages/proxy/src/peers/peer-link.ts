@@ -2,6 +2,7 @@
 
 import { connect, type Socket } from 'node:net';
 import { connect as connectTls } from 'node:tls';
+import { findShapeMismatch, type JsonShape, objectShape } from '@understudy/core/cluster';
 import type { Address } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { readNextSocketChunk } from '@understudy/router';
@@ -22,6 +23,21 @@ import {
 
 const RESPONSE_TIMEOUT_MS = 5_000;
 const IDLE_TIMEOUT_MS = 10_000;
+
+/** The parts of a `ClientsResponse` without which the lists of several proxies cannot be joined. */
+const CLIENTS_SHAPE: JsonShape = {
+  type: 'object',
+  required: ['proxy', 'instance', 'workerCount'],
+  properties: {
+    workerCount: { type: 'number' },
+    holders: { type: 'array', items: { type: 'array' } },
+    clients: {
+      type: 'array',
+      items: objectShape({ id: 'string', state: 'string', statement: 'string', pins: 'array' }),
+    },
+    signalled: { type: 'array' },
+  },
+};
 
 export interface PeerConnection {
   /** Emits the connection's errors and its end. */
@@ -97,7 +113,9 @@ export class PeerLink {
   }
 
   async askClients(request: ClientsRequest): Promise<ClientsResponse | null> {
-    return (await this.#send({ kind: 'clients', request })).response ?? null;
+    const { response = null } = await this.#send({ kind: 'clients', request });
+    if (response !== null && findShapeMismatch(CLIENTS_SHAPE, response)) throw new Error('its answer is not valid');
+    return response;
   }
 
   #send(request: PeerRequest | PeerClientsRequest): Promise<PeerAnswer> {

@@ -35,6 +35,31 @@ export interface PeerClientsRequest {
   readonly request: ClientsRequest;
 }
 
+/** A peer may run another version. Its request must neither fail in a worker, nor be ignored and reported as done. */
+export function isKnownRequest(request: PeerRequest | PeerClientsRequest | ClientsRequest): boolean {
+  switch (request.kind) {
+    case 'cancel':
+      return Number.isInteger(request.processId) && typeof request.secret === 'string';
+    case 'signal':
+      return Number.isInteger(request.processId) && [null, 'cancel', 'terminate'].includes(request.signal);
+    case 'clients':
+      return Number.isInteger(request.request?.workerIndex) && isKnownRequest(request.request);
+    case 'list-backends':
+      return true;
+    case 'list-clients':
+      return typeof request.after === 'number';
+    case 'stop-clients':
+      return (
+        ['cancel', 'terminate'].includes(request.action) &&
+        Array.isArray(request.targets) &&
+        request.targets.every(target => typeof target?.id === 'string')
+      );
+    default:
+      request satisfies never;
+      return false;
+  }
+}
+
 export interface PeerKey {
   /** Tells the other side which key to use, because the password may be changing. */
   readonly identity: string;

@@ -7,6 +7,7 @@ import type { ClientRegistry } from '../client-registry.ts';
 import type { ProxyOptions } from '../options.ts';
 import {
   derivePeerKey,
+  isKnownRequest,
   MAX_PENDING_REQUESTS,
   PEER_ACCEPTED,
   PEER_TLS_OPTIONS,
@@ -55,6 +56,7 @@ export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'> & Pick<Route
 export function servePeer(socket: Socket, clients: PeerClients, onStopping: () => void): void {
   let pendingCount = 0;
   const answer = async (request: PeerRequest | PeerClientsRequest): Promise<object> => {
+    if (!isKnownRequest(request)) throw new Error('the peer has sent an unknown request');
     switch (request.kind) {
       case 'cancel':
         return { user: await clients.cancel({ ...request, secret: Buffer.from(request.secret, 'base64') }) };

@@ -1,6 +1,7 @@
 // The runtime file, through which CLI commands find the address and the token of the running supervisor or member
 // service.
 
+import { objectShape, parseJsonWithShape } from '@understudy/core/cluster';
 import { nullIfThrows } from '@understudy/os';
 import { existsSync, readFileSync, rmSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../store/durable-file.ts';
@@ -19,6 +20,9 @@ export interface RuntimeFileContents {
   readonly startedAtMs: number;
 }
 
+const ADDRESS = objectShape({ host: 'string', port: 'number' });
+const SHAPE = objectShape({ pid: 'number', http: ADDRESS, router: ADDRESS, token: 'string', startedAtMs: 'number' });
+
 export async function writeRuntimeFile(path: string, info: RuntimeFileContents): Promise<void> {
   await writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
 }
@@ -26,7 +30,7 @@ export async function writeRuntimeFile(path: string, info: RuntimeFileContents):
 /** Returns null if the file is missing or unreadable. */
 export function readRuntimeFile(path: string): RuntimeFileContents | null {
   if (!existsSync(path)) return null;
-  return nullIfThrows(() => JSON.parse(readFileSync(path, 'utf8')) as RuntimeFileContents);
+  return nullIfThrows(() => parseJsonWithShape<RuntimeFileContents>(readFileSync(path, 'utf8'), SHAPE));
 }
 
 export function removeRuntimeFile(path: string): void {

@@ -4,6 +4,8 @@ import {
   type ClusterEvent,
   type ClusterState,
   deriveStateChangeEvents,
+  objectShape,
+  parseJsonWithShape,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import { nullIfThrows } from '@understudy/os';
@@ -86,8 +88,9 @@ function parseEvents(text: string): readonly ClusterEvent[] {
     .flatMap(line => parseEvent(line) ?? []);
 }
 
+const EVENT_SHAPE = objectShape({ id: 'number', atMs: 'number', kind: 'string', message: 'string', inputs: 'object' });
+
 /** Returns null for a truncated or invalid line. */
 function parseEvent(line: string): ClusterEvent | null {
-  const event = nullIfThrows(() => JSON.parse(line) as Partial<ClusterEvent> | null);
-  return typeof event?.id === 'number' && typeof event.kind === 'string' ? (event as ClusterEvent) : null;
+  return nullIfThrows(() => parseJsonWithShape<ClusterEvent>(line, EVENT_SHAPE));
 }

@@ -6,7 +6,9 @@ import { isDeepStrictEqual } from 'node:util';
 import {
   type ClusterState,
   type MemberReport,
+  objectShape,
   type PostgresSettings,
+  parseJsonWithShape,
   type SettingChanges,
   withoutResets,
   withSettingChanges,
@@ -84,7 +86,7 @@ export class SettingsRollback {
   /** Reads the record of the last start. Without one, a server that already runs is taken to have its files' values. */
   async load(): Promise<void> {
     this.#started = await readFile(this.#path, 'utf8')
-      .then(text => JSON.parse(text) as SettingSources)
+      .then(text => parseJsonWithShape<SettingSources>(text, objectShape({ cluster: 'object', file: 'object' })))
       .catch(() => null);
     if (this.#started === null && this.#server.pid !== null) this.#starting = await this.#readSettings();
   }

@@ -1,7 +1,7 @@
 // Collects the evidence for which a replica's data may be replaced, and remembers what the last copy was meant to cure.
 
 import { join } from 'node:path';
-import { type MemberReport } from '@understudy/core/cluster';
+import { type MemberReport, objectShape, parseJsonWithShape } from '@understudy/core/cluster';
 import { isRepeatedFault, type LastRebuild, type LocalAgentState } from '@understudy/core/failover';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
@@ -46,7 +46,7 @@ export class DataFaultTracker {
   async load(): Promise<void> {
     await this.readWrongCopy();
     this.#lastRebuild = await readFile(this.#path, 'utf8')
-      .then(text => JSON.parse(text) as LastRebuild)
+      .then(text => parseJsonWithShape<LastRebuild>(text, objectShape({ symptom: 'string', hasWorked: 'boolean' })))
       .catch(() => null);
   }
 

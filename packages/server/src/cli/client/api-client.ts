@@ -1,14 +1,22 @@
 // The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
 
 import type { ActivityResponse, ClientFilter } from '@understudy/core/activity';
-import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  ERROR_CATALOG,
+  type ErrorCode,
+  type JsonShape,
+  objectShape,
+  parseJsonWithShape,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
 import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { OperationResult } from '../../api/facade.ts';
+import responseSchemas from '../../api/response-schemas.json' with { type: 'json' };
 import type {
-  ConnectionUrlResponse,
+  ApiResponses,
   ErrorResponse,
-  EventsResponse,
   OperationPlanResponse,
   ResourceUsageResponse,
   SettingsResponse,
@@ -36,6 +44,7 @@ const RESOURCE_USAGE_TIMEOUT_MS = 1000;
 const PLAN_TIMEOUT_MS = 60_000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
+const PROXY_STATUS_SHAPE = objectShape({ verdict: 'string', members: 'array', router: 'object' });
 
 /**
  * Client of one cluster's HTTP API, with or without a token. Connection failures and error responses are thrown as
@@ -66,15 +75,17 @@ export class ApiClient {
 
   /** Like `status`, for the commands that also work with a proxy for external servers. */
   async clusterOrProxyStatus(): Promise<StatusDocument | ExternalProxyStatus> {
-    return (await this.#getJson('/status')) as StatusDocument | ExternalProxyStatus;
+    const text = await (await this.#request('/status', { signal: AbortSignal.timeout(GET_TIMEOUT_MS) })).text();
+    const isProxy = 'kind' in this.#parse<object>(text, { type: 'object' });
+    return this.#parse(text, isProxy ? PROXY_STATUS_SHAPE : responseSchemas.Status);
   }
 
   async connectionUrl(role: SqlConnectionTarget | 'agent'): Promise<string> {
-    return ((await this.#getJson(`/url?role=${role}`)) as ConnectionUrlResponse).url;
+    return (await this.#getJson('Url', `/url?role=${role}`)).url;
   }
 
   async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
-    return ((await this.#getJson(`/events?after=${afterId}&limit=${limit}`)) as EventsResponse).events;
+    return (await this.#getJson('Events', `/events?after=${afterId}&limit=${limit}`)).events;
   }
 
   /**
@@ -82,8 +93,7 @@ export class ApiClient {
    * PostgreSQL server hangs.
    */
   async resourceUsage(timeoutMs: number = RESOURCE_USAGE_TIMEOUT_MS): Promise<ResourceUsageResponse | null> {
-    const response = await this.#request('/load', { signal: AbortSignal.timeout(timeoutMs) }).catch(() => null);
-    return response === null ? null : ((await response.json()) as ResourceUsageResponse);
+    return await this.#getJson('Load', '/load', timeoutMs).catch(() => null);
   }
 
   /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
@@ -93,27 +103,27 @@ export class ApiClient {
   ): Promise<OperationPlanResponse> {
     const params = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
-    return (await this.#getJson(`/plan?${params}`, timeoutMs)) as OperationPlanResponse;
+    return await this.#getJson('Plan', `/plan?${params}`, timeoutMs);
   }
 
   async settings(): Promise<SettingsResponse> {
-    return (await this.#getJson('/settings', PLAN_TIMEOUT_MS)) as SettingsResponse;
+    return await this.#getJson('Settings', '/settings', PLAN_TIMEOUT_MS);
   }
 
   async activity(query: ClientFilter & { limit: number | undefined }, timeoutMs: number): Promise<ActivityResponse> {
     const params = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, String(value));
-    return (await this.#getJson(`/activity?${params}`, timeoutMs)) as ActivityResponse;
+    return await this.#getJson('Activity', `/activity?${params}`, timeoutMs);
   }
 
   async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {
     const path = `/statement-statistics?order=${order}&limit=${limit}`;
-    return (await this.#getJson(path, PLAN_TIMEOUT_MS)) as StatementStatisticsResponse;
+    return await this.#getJson('StatementStatistics', path, PLAN_TIMEOUT_MS);
   }
 
   /** Returns the text of the access rules, or null if the cluster has none. */
   async accessRules(): Promise<string | null> {
-    return ((await this.#getJson('/access')) as { readonly rules: string | null }).rules;
+    return (await this.#getJson('Access', '/access')).rules;
   }
 
   async isReadableWithoutToken(): Promise<boolean> {
@@ -126,14 +136,14 @@ export class ApiClient {
   }
 
   async tour(): Promise<TourStatus> {
-    return (await this.#getJson('/tour')) as TourStatus;
+    return await this.#getJson('Tour', '/tour');
   }
 
   /** Runs a chapter of the tour and waits until it has finished. */
   async playChapter(id: string, timeoutMs: number): Promise<TourChapter> {
     const path = `/tour/chapters/${encodeURIComponent(id)}`;
     const response = await this.#request(path, { method: 'POST', signal: AbortSignal.timeout(timeoutMs) });
-    return (await response.json()) as TourChapter;
+    return this.#parse(await response.text(), responseSchemas.TourChapter);
   }
 
   /** Performs an operation and waits for its outcome. */
@@ -162,9 +172,22 @@ export class ApiClient {
       .pipeThrough(new EventSourceParserStream({ maxBufferSize: MAX_MESSAGE_CHARACTERS }));
   }
 
-  async #getJson(path: string, timeoutMs: number = GET_TIMEOUT_MS): Promise<unknown> {
+  async #getJson<Name extends keyof ApiResponses>(
+    name: Name,
+    path: string,
+    timeoutMs: number = GET_TIMEOUT_MS,
+  ): Promise<ApiResponses[Name]> {
     const response = await this.#request(path, { signal: AbortSignal.timeout(timeoutMs) });
-    return await response.json();
+    return this.#parse(await response.text(), responseSchemas[name]);
+  }
+
+  /** The server may run another version. The schemas are generated from the types of this one. */
+  #parse<T>(text: string, shape: JsonShape): T {
+    try {
+      return parseJsonWithShape<T>(text, shape);
+    } catch (error) {
+      throw new UnderstudyError('format-unknown', { what: `the answer of ${this.url}`, why: errorMessage(error) });
+    }
   }
 
   async #request(path: string, init: Omit<FetchInit, 'headers'> & Partial<FetchInit>): Promise<Response> {
@@ -207,5 +230,7 @@ async function parseErrorResponse(response: Response): Promise<UnderstudyError> 
   const error = body?.error;
   if (error && Object.hasOwn(ERROR_CATALOG, error.code))
     return new UnderstudyError(error.code as ErrorCode, error.details);
+  if (typeof error?.message === 'string' && typeof error.action === 'string')
+    return new UnderstudyError('other-version-error', { message: error.message, action: error.action });
   return new UnderstudyError('api-refused', { why: `HTTP status ${response.status}` });
 }

@@ -1,0 +1,42 @@
+import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { ApiClient } from '../../src/cli/client/api-client.ts';
+import { readRuntimeFile } from '../../src/cluster-dir/runtime-file.ts';
+import { testDirectory } from '../store/fixture.ts';
+
+async function answering(body: unknown, status = 200): Promise<ApiClient> {
+  const server = createServer((_, response) => response.writeHead(status).end(JSON.stringify(body)));
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => server.close().closeAllConnections());
+  const address = server.address();
+  return new ApiClient(`http://127.0.0.1:${typeof address === 'object' && address?.port}`, null);
+}
+
+const EVENT = { id: 1, atMs: 1, kind: 'later', member: null, term: null, message: '', inputs: {}, later: 1 };
+
+test('an answer of another version may have unknown fields and codes', async () => {
+  expect(await (await answering({ events: [EVENT] })).events(0, 1)).toEqual([EVENT]);
+});
+
+test.each([undefined, null, 'text'])('an answer of another version with %s for an object is refused', async inputs => {
+  const client = await answering({ events: [{ ...EVENT, inputs }] });
+  await expect(client.events(0, 1)).rejects.toThrow('events.0.inputs');
+  await expect(client.status()).rejects.toMatchObject({ code: 'format-unknown' });
+});
+
+test('an error of another version keeps its message and advice', async () => {
+  const error = { code: 'later', message: 'It is too late.', action: 'Wait.', details: {} };
+  await expect((await answering({ error }, 409)).status()).rejects.toMatchObject({
+    message: expect.stringContaining(error.message),
+    action: expect.stringContaining(error.action),
+  });
+});
+
+test('a runtime file of another version that lacks the address counts as unreadable', () => {
+  const path = join(testDirectory(), 'supervisor.json');
+  writeFileSync(path, '{"pid":1}');
+  expect(readRuntimeFile(path)).toBeNull();
+});
