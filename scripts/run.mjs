@@ -56,6 +56,7 @@ const PROGRAMS = {
     postgres: ['scripts/test-postgres.ts', 'failover, rewind and restore on another version of PostgreSQL'],
     protocol: ['test/twin/protocol/main.ts', 'random protocol messages through the router and on a plain server'],
     regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
+    rolling: ['test/machines/rolling.ts', 'a rolling upgrade from another revision and back, beside writers'],
     scanner: ['test/regress/scanner.ts', "the names found without the parser, on PostgreSQL's regression SQL"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
     soak: ['test/forms/main.ts', 'each form through ordinary events, under light traffic, for 45 minutes'],

@@ -31,6 +31,9 @@ export class Machines {
   readonly proxies: readonly string[];
   readonly #services = new Map<string, ChildProcess>();
   readonly #bin: string;
+  readonly #installedBins = new Map<string, string>();
+  /** The build that `command` runs. */
+  commandBin: string;
   readonly #environment: NodeJS.ProcessEnv;
   /** Null if all machines use the host's clock. */
   readonly clocks: Clocks | null;
@@ -40,6 +43,7 @@ export class Machines {
 
   private constructor(environment: NodeJS.ProcessEnv, clocks: ClockMode, bin: string) {
     this.#bin = bin;
+    this.commandBin = bin;
     this.#environment = environment;
     this.network = new Network();
     this.clocks = clocks === 'own-clocks' ? new Clocks(join(this.network.directory, 'clocks')) : null;
@@ -94,7 +98,7 @@ export class Machines {
   command(member: number, ...args: string[]): ReturnType<typeof run> {
     const ca = join(this.#files(this.members[member]!), 'ca.crt');
     const env = { UNDERSTUDY_TOKEN: this.#token, UNDERSTUDY_CA: ca, NODE_EXTRA_CA_CERTS: ca, NO_COLOR: '1' };
-    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], {
+    return run(process.execPath, [this.commandBin, ...args, '--url', this.#api(member)], {
       env,
       timeoutMs: this.commandTimeoutMs,
     });
@@ -184,6 +188,16 @@ export class Machines {
       address,
       this.network.spawn(address, this.#serviceCommand(address), { cwd, log, env: { ...this.#environment, ...clock } }),
     );
+  }
+
+  /** Makes this machine's service run another build from its next start. */
+  install(address: string, bin: string): void {
+    this.#installedBins.set(address, bin);
+  }
+
+  isRunning(address: string): boolean {
+    const service = this.#services.get(address);
+    return service?.exitCode === null && service.signalCode === null;
   }
 
   startSpare(): void {
@@ -287,7 +301,7 @@ export class Machines {
   #serviceCommand(address: string): readonly string[] {
     if (this.etcd.includes(address)) return ['etcd', '--config-file', 'etcd.yaml'];
     const kind = this.proxies.includes(address) ? 'proxy' : 'member';
-    return [process.execPath, this.#bin, kind, '--config', `${kind}.yaml`];
+    return [process.execPath, this.#installedBins.get(address) ?? this.#bin, kind, '--config', `${kind}.yaml`];
   }
 
   #files(address: string): string {
