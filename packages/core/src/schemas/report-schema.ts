@@ -24,8 +24,8 @@ const xid = text.regex(/^\d+$/);
 const role = z.enum(['primary', 'replica']);
 /** The age of something that has never happened is infinite, and JSON writes that as null. */
 const ageMs = count.nullable().transform(ms => ms ?? Number.POSITIVE_INFINITY);
-/** A mistyped value in a configuration file is NaN, which JSON also writes as null. */
-const configuredLimit = count.nullable().transform(value => value ?? Number.NaN);
+/** A mistyped limit or a list of ports in a configuration file is NaN, which JSON also writes as null. */
+const configuredNumber = count.nullable().transform(value => value ?? Number.NaN);
 /** Accepts the values of newer versions too. This is only for a field whose readers handle an unknown value safely. */
 const openEnum = <T extends string>() => z.custom<T>(value => typeof value === 'string');
 
@@ -71,7 +71,7 @@ const servers: { readonly [Kind in ServerReport['kind']]: z.ZodType<Server<Kind>
     replayPaused: flag,
     lacks: texts.optional(),
     followsAs: text.nullable(),
-    followsAt: z.looseObject(address).nullish(),
+    followsAt: z.looseObject({ host: text, port: configuredNumber }).nullish(),
     replayedCommitAtMs: count.nullish(),
     syncedSlots: texts.optional(),
   }),
@@ -171,7 +171,7 @@ const schema = objectOf<MemberReport>({
   lacksFeedback: mark,
   limits: objectOf<Field<'limits'>>({
     running: z.record(text, count),
-    configured: z.record(text, configuredLimit),
+    configured: z.record(text, configuredNumber),
   }).nullish(),
   openLsn: lsn.nullish(),
   xidBoundary: xid.nullish(),

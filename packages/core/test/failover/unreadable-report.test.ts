@@ -53,3 +53,8 @@ it('a report with an infinite age or a mistyped setting is readable', () => {
   );
   expect(parseMemberReport(parseJsonWithLsns(stringifyWithLsns(sent)))).toEqual(sent);
 });
+
+it('the report of a replica with several ports in primary_conninfo is readable', () => {
+  const sent = report('n2', replica({ followsAt: { host: 'a,b', port: Number('5432,5433') } }));
+  expect(parseMemberReport(parseJsonWithLsns(stringifyWithLsns(sent)))).toEqual(sent);
+});
