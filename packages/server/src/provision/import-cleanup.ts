@@ -1,6 +1,6 @@
 // Removes the slots of an import from its source server, also after the import's process was killed.
 
-import { formatSourceAddress } from '@understudy/core/cluster';
+import { formatSourceAddress, objectShape, parseJsonWithShape, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { readdir, readFile, rm } from '@understudy/os/fs';
 import type { Endpoint } from '@understudy/postgres/client';
@@ -16,8 +16,19 @@ interface SlotRecord {
   readonly pattern: string;
 }
 
+const RECORD_SHAPE = objectShape({ source: objectShape({ host: 'string', port: 'number' }), pattern: 'string' });
+
+/** Throws `format-unknown`. A missing pattern would be quoted as an empty one, which matches every slot. */
 async function readRecord({ importSource }: ClusterPaths): Promise<SlotRecord | null> {
-  return (await isAccessible(importSource)) ? (JSON.parse(await readFile(importSource, 'utf8')) as SlotRecord) : null;
+  if (!(await isAccessible(importSource))) return null;
+  const text = await readFile(importSource, 'utf8');
+  try {
+    return parseJsonWithShape<SlotRecord>(text, RECORD_SHAPE);
+  } catch (error) {
+    // A SyntaxError may quote the source's password.
+    const why = error instanceof RangeError ? error.message : 'it is not JSON';
+    throw new UnderstudyError('format-unknown', { what: importSource, why });
+  }
 }
 
 /** Records where slots are about to be created. The slots of an earlier record for another place are dropped first. */
