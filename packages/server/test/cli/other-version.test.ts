@@ -8,7 +8,8 @@ import { readRuntimeFile } from '../../src/cluster-dir/runtime-file.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 async function answering(body: unknown, status = 200): Promise<ApiClient> {
-  const server = createServer((_, response) => response.writeHead(status).end(JSON.stringify(body)));
+  const text = typeof body === 'string' ? body : JSON.stringify(body);
+  const server = createServer((_, response) => response.writeHead(status).end(text));
   await once(server.listen(0, '127.0.0.1'), 'listening');
   onTestFinished(() => server.close().closeAllConnections());
   const address = server.address();
@@ -39,4 +40,21 @@ test('a runtime file of another version that lacks the address counts as unreada
   const path = join(testDirectory(), 'supervisor.json');
   writeFileSync(path, '{"pid":1}');
   expect(readRuntimeFile(path)).toBeNull();
+});
+
+test('an unreadable result of an operation is no success', async () => {
+  const perform = async (body: object) => (await answering(body)).performOperation('POST', '/switchover', {}, 60_000);
+  const result = { message: 'Done.', member: null, term: null, later: 1 };
+  expect(await perform(result)).toEqual(result);
+  await expect(perform({ accepted: false })).rejects.toThrow('may have been carried out');
+});
+
+test('the event stream skips named messages, and ends at an unreadable event', async () => {
+  const client = await answering(`event: ping\ndata: 1\n\ndata: ${JSON.stringify(EVENT)}\n\ndata: {"id":2}\n\n`);
+  const events: unknown[] = [];
+  const read = async (): Promise<void> => {
+    for await (const event of client.eventStream(0, new AbortController().signal)) events.push(event);
+  };
+  await expect(read()).rejects.toMatchObject({ code: 'format-unknown' });
+  expect(events).toEqual([null, EVENT]);
 });

@@ -1,6 +1,6 @@
 // The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
 
-import type { ActivityResponse, ClientFilter } from '@understudy/core/activity';
+import type { ActivityResponse, ClientFilter, StopResult } from '@understudy/core/activity';
 import {
   type ClusterEvent,
   ERROR_CATALOG,
@@ -10,7 +10,7 @@ import {
   parseJsonWithShape,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
+import { EventSourceParserStream } from 'eventsource-parser/stream';
 import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { OperationResult } from '../../api/facade.ts';
 import responseSchemas from '../../api/response-schemas.json' with { type: 'json' };
@@ -147,29 +147,53 @@ export class ApiClient {
   }
 
   /** Performs an operation and waits for its outcome. */
-  async performOperation<Result = OperationResult>(
+  async performOperation(
     method: 'POST' | 'DELETE',
     path: string,
-    body: Readonly<Record<string, unknown>>,
+    body: object,
     timeoutMs: number,
-  ): Promise<Result> {
-    return (await this.#request(path, {
+  ): Promise<OperationResult> {
+    return await this.#perform('OperationResult', method, path, body, timeoutMs);
+  }
+
+  async stopClients(request: object, timeoutMs: number): Promise<StopResult> {
+    return await this.#perform('StoppedClients', 'POST', '/activity', request, timeoutMs);
+  }
+
+  async stopTour(timeoutMs: number): Promise<void> {
+    await this.#perform('Tour', 'DELETE', '/tour', {}, timeoutMs);
+  }
+
+  async #perform<Name extends keyof ApiResponses>(
+    name: Name,
+    method: 'POST' | 'DELETE',
+    path: string,
+    body: object,
+    timeoutMs: number,
+  ): Promise<ApiResponses[Name]> {
+    const response = await this.#request(path, {
       method,
       body: JSON.stringify({ ...body, timeoutMs }),
       headers: { 'content-type': 'application/json' },
       signal: AbortSignal.timeout(timeoutMs + OPERATION_GRACE_MS),
-    }).then(response => response.json())) as Result;
+    });
+    const what = `the answer of ${this.url} to a request that may have been carried out`;
+    return this.#parse(await response.text(), responseSchemas[name], what);
   }
 
-  /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */
-  async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<EventSourceMessage>> {
+  /** Yields the events after `afterId`, and null for each other message, until the connection closes. */
+  async *eventStream(afterId: number, signal: AbortSignal): AsyncGenerator<ClusterEvent | null> {
     const response = await this.#request(`/events?after=${afterId}`, {
       headers: { accept: 'text/event-stream' },
       signal,
     });
-    return response
+    const messages = response
       .body!.pipeThrough(new TextDecoderStream())
       .pipeThrough(new EventSourceParserStream({ maxBufferSize: MAX_MESSAGE_CHARACTERS }));
+    for await (const { event, data } of messages)
+      yield event === undefined
+        ? this.#parse<ClusterEvent>(data, responseSchemas.Events.properties.events.items)
+        : null;
   }
 
   async #getJson<Name extends keyof ApiResponses>(
@@ -182,11 +206,11 @@ export class ApiClient {
   }
 
   /** The server may run another version. The schemas are generated from the types of this one. */
-  #parse<T>(text: string, shape: JsonShape): T {
+  #parse<T>(text: string, shape: JsonShape, what = `the answer of ${this.url}`): T {
     try {
       return parseJsonWithShape<T>(text, shape);
     } catch (error) {
-      throw new UnderstudyError('format-unknown', { what: `the answer of ${this.url}`, why: errorMessage(error) });
+      throw new UnderstudyError('format-unknown', { what, why: errorMessage(error) });
     }
   }
 

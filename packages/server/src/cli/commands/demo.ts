@@ -48,7 +48,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
       if (answers.at(-1) === 'quit') break;
     }
   } finally {
-    await client.performOperation('DELETE', '/tour', {}, CHAPTER_TIMEOUT_MS);
+    await client.stopTour(CHAPTER_TIMEOUT_MS);
   }
   const answered = answers.filter(answer => answer === 'right' || answer === 'wrong');
   if (answered.length > 0)

@@ -94,10 +94,9 @@ async function follow(
   let disconnectedAtMs: number | null = null;
   while (!interruptSignal.aborted) {
     try {
-      for await (const message of await client.eventStream(lastId, interruptSignal)) {
+      for await (const event of client.eventStream(lastId, interruptSignal)) {
         disconnectedAtMs = null;
-        if (message.event !== undefined) continue;
-        const event = JSON.parse(message.data) as ClusterEvent;
+        if (event === null) continue;
         lastId = event.id;
         print(event);
       }

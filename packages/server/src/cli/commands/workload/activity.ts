@@ -9,7 +9,6 @@ import {
   describeBlocked,
   describeState,
   type SessionActivity,
-  type StopResult,
 } from '@understudy/core/activity';
 import { EXIT_CODES, type ExitCode, formatMeasuredDuration, UnderstudyError } from '@understudy/core/cluster';
 import { connectToClusterOrProxy } from '../../client/target.ts';
@@ -107,7 +106,7 @@ export async function run(context: CommandContext, options: Options): Promise<Ex
     return reportGaps(list);
   }
   const request = { action, ...filter, ids: ids?.length ? ids : undefined, dryRun };
-  const result = await client.performOperation<StopResult>('POST', '/activity', request, TIMEOUT_MS);
+  const result = await client.stopClients(request, TIMEOUT_MS);
   print(result, () => [...(dryRun ? formatList(result) : []), result.message]);
   return dryRun ? reportGaps(result) : EXIT_CODES.ok;
 }
