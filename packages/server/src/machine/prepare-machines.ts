@@ -3,7 +3,7 @@
 
 import { createHash } from 'node:crypto';
 import { join } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
+import { objectShape, parseJsonWithShape, UnderstudyError } from '@understudy/core/cluster';
 import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import {
   type CertificateWithKey,
@@ -133,12 +133,18 @@ const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.
 /**
  * Returns the layout that the last `understudy init` saved in this directory, or null if there is none. A later `init`
  * takes its defaults from the saved layout. Otherwise a forgotten flag could change a member's cluster name or data
- * directory, and the member would start an empty cluster.
+ * directory, and the member would start an empty cluster. Throws `format-unknown` if either is missing.
  */
 export function readSavedClusterLayout(directory: string): ClusterLayout | null {
-  return existsSync(layoutPath(directory))
-    ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout)
-    : null;
+  const path = layoutPath(directory);
+  if (!existsSync(path)) return null;
+  const text = readFileSync(path, 'utf8');
+  try {
+    return parseJsonWithShape<ClusterLayout>(text, objectShape({ cluster: 'string', dataDirectory: 'string' }));
+  } catch (error) {
+    const why = error instanceof RangeError ? error.message : 'it is not JSON';
+    throw new UnderstudyError('format-unknown', { what: path, why });
+  }
 }
 
 /**

@@ -1,10 +1,11 @@
 import { once } from 'node:events';
-import { writeFileSync } from 'node:fs';
+import { mkdirSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { ApiClient } from '../../src/cli/client/api-client.ts';
 import { readRuntimeFile } from '../../src/cluster-dir/runtime-file.ts';
+import { readSavedClusterLayout } from '../../src/machine/prepare-machines.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 async function answering(body: unknown, status = 200): Promise<ApiClient> {
@@ -57,4 +58,13 @@ test('the event stream skips named messages, and ends at an unreadable event', a
   };
   await expect(read()).rejects.toMatchObject({ code: 'format-unknown' });
   expect(events).toEqual([null, EVENT]);
+});
+
+test('a saved layout of another version does not make `init` fall back to the default data directory', () => {
+  const directory = testDirectory();
+  mkdirSync(join(directory, 'ca'));
+  writeFileSync(join(directory, 'ca', 'layout.json'), '{"cluster":"shop","data":"/srv"}');
+  expect(() => readSavedClusterLayout(directory)).toThrow('dataDirectory');
+  writeFileSync(join(directory, 'ca', 'layout.json'), '{"cluster":"shop","dataDirectory":"/srv"}');
+  expect(readSavedClusterLayout(directory)).toMatchObject({ dataDirectory: '/srv' });
 });
