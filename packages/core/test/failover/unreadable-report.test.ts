@@ -58,3 +58,8 @@ it('the report of a replica with several ports in primary_conninfo is readable',
   const sent = report('n2', replica({ followsAt: { host: 'a,b', port: Number('5432,5433') } }));
   expect(parseMemberReport(parseJsonWithLsns(stringifyWithLsns(sent)))).toEqual(sent);
 });
+
+it("a standby cluster's leader with unreadable reports is replaced only once they end", () => {
+  const state = { standby: { source: { hosts: [{ host: 'a.test', port: 5432 }], user: null, tls: null }, sinceMs: 0 } };
+  expect([changesState({ ...UNREADABLE_PRIMARY, state }), changesState({ ...SILENT, state })]).toEqual([false, true]);
+});

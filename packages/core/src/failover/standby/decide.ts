@@ -172,6 +172,7 @@ function detectLeaderFailure(
   const report = getMemberReport(view, leader);
   if (view.state.members[leader]?.lifecycle !== 'member')
     return { sinceMs: termSeenAtMs, reason: `${leader} is being removed` };
+  if (report?.isUnreadable) return null;
   const downMs = nowMs - Math.max(local.observed.primaryActiveAtMs, termSeenAtMs);
   if (report?.server.kind !== 'replica' && downMs >= config.electionTimeoutMs)
     return {
