@@ -88,7 +88,15 @@ function parseEvents(text: string): readonly ClusterEvent[] {
     .flatMap(line => parseEvent(line) ?? []);
 }
 
-const EVENT_SHAPE = objectShape({ id: 'number', atMs: 'number', kind: 'string', message: 'string', inputs: 'object' });
+const EVENT_SHAPE = objectShape({
+  id: 'number',
+  atMs: 'number',
+  kind: 'string',
+  member: { type: ['string', 'null'] },
+  term: { type: ['number', 'null'] },
+  message: 'string',
+  inputs: 'object',
+});
 
 /** Returns null for a truncated or invalid line. */
 function parseEvent(line: string): ClusterEvent | null {

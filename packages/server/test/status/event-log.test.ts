@@ -87,6 +87,13 @@ describe('a reopened log', () => {
     expect(second.append(draft('three')).id).toBe(3);
   });
 
+  test('skips a line that lacks a field, which would make every client refuse the whole list', () => {
+    const file = path();
+    const whole = { ...draft('whole'), id: 2, atMs: 0 };
+    writeFileSync(file, `${JSON.stringify({ ...whole, id: 1, term: undefined })}\n${JSON.stringify(whole)}\n`);
+    expect(messages(new EventLog(file))).toEqual(['whole']);
+  });
+
   test('skips a truncated line and keeps later events', async () => {
     const file = path();
     const first = new EventLog(file);
