@@ -24,7 +24,11 @@ export async function tryQuery(login: Login, sql = "SELECT 'admitted'"): Promise
   const connect = socket.connect.bind(socket);
   socket.connect = (() => {
     connect({ host: '127.0.0.1', port: login.port, localAddress: login.from ?? '127.0.0.1' });
-    if (login.header !== undefined) socket.write(login.header);
+    if (login.header === undefined) return socket;
+    // The first message goes with the header. If it arrived after a refusal, the client would see a reset instead.
+    socket.cork();
+    socket.write(login.header);
+    socket.once('connect', () => setImmediate(() => socket.uncork()));
     return socket;
   }) as typeof socket.connect;
   const client = new pg.Client({ database: 'postgres', password: 'pw', ...login, stream: () => socket });
