@@ -29,6 +29,8 @@ cd "$memory/root"
 rm -rf var/lib/understudy etc/understudy var/lib/etcd etc/systemd/system/understudy-*
 # Of the services that Debian enables by default, keep only those that the guide tells the reader to stop.
 find etc/systemd/system/multi-user.target.wants -type l ! -name 'etcd*' ! -name 'postgresql*' -delete
+# If the host has udev, it would derive the same MAC address for every machine from the host's machine ID.
+for unit in systemd-udevd systemd-udev-trigger; do ln -sf /dev/null "etc/systemd/system/$unit.service"; done
 mkdir -p opt/installed
 # The result of `npm install -g`, shared by all machines.
 mount --bind "$layer" opt/installed
