@@ -29,6 +29,7 @@ async function copyApplication(from: TestMember, to: TestMember): Promise<void> 
   await sql(
     to,
     `drop table if exists lists; create table lists (key int primary key, items text[] not null);
+    create table if not exists audits (id text); alter table audits owner to app;
     alter table lists owner to app; grant create on schema public to app; ${statements}`,
   );
 }
