@@ -274,7 +274,9 @@ describeOnMachines('the three-machine guide', [], () => {
     const [leaving, ...others] = [...machines.values()].toSorted(
       (a, b) => Number(b.address === host) - Number(a.address === host),
     );
-    expectSuccess(await leaving!.run('understudy machine leave --yes', 120_000));
+    const result = await leaving!.run('understudy machine leave --yes 2>&1', 120_000);
+    expectSuccess(result);
+    expect(result.stdout).toMatch(/proxy permanently.*out of etcd/s);
     expect(await leaving!.run('understudy machine leave --yes')).toMatchObject({
       code: 0,
       stdout: 'Nothing had to be done.\n',

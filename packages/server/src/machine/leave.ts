@@ -14,9 +14,9 @@ import { disableAndStopUnits, findRunningOrEnabledUnits, hasSystemd } from './sy
 export type RemoveMemberCallback = () => Promise<void>;
 
 /**
- * Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration
- * files are kept. Throws `last-node` if this machine runs the only etcd node, and `store-unreachable` if etcd cannot be
- * reached.
+ * Returns the steps that remove this machine from its cluster: first its member and its proxy, then its etcd node. The
+ * configuration files are kept. Throws `last-node` if this machine runs the only etcd node, and `store-unreachable` if
+ * etcd cannot be reached.
  */
 export async function planMachineLeave(
   machine: MachineConfig,
@@ -39,6 +39,8 @@ export async function planMachineLeave(
           },
         ]
       : []),
+    // The proxy must tell etcd that it stops on purpose, and etcd may take no writes while it loses a node.
+    ...planStop(components.filter(each => each !== 'etcd')),
     ...(etcdNode && localEtcdMember
       ? [
           {
@@ -47,9 +49,7 @@ export async function planMachineLeave(
           },
         ]
       : []),
-    ...(hasSystemd() && findRunningOrEnabledUnits(components).length > 0
-      ? [{ description: `Stop ${components.join(', ')} permanently.`, run: () => disableAndStopUnits(components) }]
-      : []),
+    ...planStop(components.filter(each => each === 'etcd')),
     ...(etcdNode?.hasData
       ? [
           {
@@ -60,3 +60,8 @@ export async function planMachineLeave(
       : []),
   ];
 }
+
+const planStop = (components: MachineConfig['components']): readonly MachineSetupStep[] =>
+  components.length > 0 && hasSystemd() && findRunningOrEnabledUnits(components).length > 0
+    ? [{ description: `Stop ${components.join(', ')} permanently.`, run: () => disableAndStopUnits(components) }]
+    : [];
