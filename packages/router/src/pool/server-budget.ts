@@ -107,8 +107,9 @@ export class ServerBudget {
     let wanted = this.limit.used - this.limit.idle;
     for (const { waitingCount, limits } of this.#waiting)
       wanted += Math.max(0, Math.min(waitingCount, ...limits.slice(0, -1).map(({ max, used }) => max - used)));
-    // The reserve is a part of the share that includes it.
-    wanted += this.#getReserve(wanted + getReserve(wanted) + 1) + INTERNAL_CONNECTIONS;
+    // The reserve is a part of the share that includes it. An idle router would only take it from a busy one.
+    if (wanted > 0) wanted += this.#getReserve(wanted + getReserve(wanted) + 1);
+    wanted += INTERNAL_CONNECTIONS;
     return { claimed: Math.max(held, this.#allowance + this.limit.max - this.#shareMax), held, wanted };
   }
 
