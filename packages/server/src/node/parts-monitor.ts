@@ -30,11 +30,11 @@ export class PartsMonitor {
 
   get parts(): ClusterParts {
     const { proxies } = this.#store.current.state;
-    const { running, stopped, statuses } = this.#routers;
+    const { running, statuses } = this.#routers;
     return {
       routers: statuses,
       lacksProxy: running.length === 0 && (this.#expectsProxy ?? proxies !== undefined),
-      missingProxies: (proxies ?? []).filter(name => !running.includes(name) && !stopped.includes(name)),
+      missingProxies: this.#getNextRoster([]).filter(name => !running.includes(name)),
       failedEtcdNodes: this.#failedEtcdNodes,
     };
   }
@@ -48,14 +48,22 @@ export class PartsMonitor {
     void repeat(() => this.#checkEtcd(), ETCD_INTERVAL_MS);
   }
 
+  #getNextRoster(expired: readonly string[]): readonly string[] {
+    const routers = this.#routers;
+    return updateProxyRoster(this.#store.current.state.proxies ?? [], {
+      running: routers.running,
+      retired: [...routers.stopped, ...expired],
+      hasRunBeside: (listed, added) => routers.hasRunBeside(listed, added),
+    });
+  }
+
   async #updateRoster(warn: (message: string) => void): Promise<void> {
     const { revision, state } = this.#store.current;
-    const { running, stopped } = this.#routers;
     const nowMs = monotonicMs();
     const since = this.parts.missingProxies.map(name => [name, this.#missingSinceMs.get(name) ?? nowMs] as const);
     this.#missingSinceMs = new Map(since);
     const expired = since.flatMap(([name, atMs]) => (nowMs - atMs > RETIRED_AFTER_MS ? name : []));
-    const proxies = updateProxyRoster(state.proxies ?? [], { running, retired: [...stopped, ...expired] });
+    const proxies = this.#getNextRoster(expired);
     if (isDeepStrictEqual(proxies, state.proxies ?? [])) return this.#routers.forgetStopped();
     if ((await this.#store.compareAndSwap(revision, { ...state, proxies })).kind !== 'done') return;
     for (const name of expired) warn(`The proxy ${name} has been missing for an hour, and is no longer expected.`);

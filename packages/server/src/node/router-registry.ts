@@ -61,9 +61,17 @@ export class RouterRegistry {
   readonly #reports = new Map<string, CheckedRouterReport>();
   /** The routers whose last report, even an expired one, said that they were stopping. */
   readonly #stopped = new Set<string>();
+  /** The values of `#messageCount` at each router's first report and last heartbeat. */
+  readonly #seen = new Map<string, { readonly firstReport: number; lastHeartbeat: number }>();
+  #messageCount = 0;
 
   onTopicMessage({ from, content }: TopicMessage): void {
-    if (content === null) return void this.#reports.delete(from);
+    if (content === null) {
+      this.#reports.delete(from);
+      this.#seen.delete(from);
+      return;
+    }
+    if (!this.#seen.has(from)) this.#seen.set(from, { firstReport: ++this.#messageCount, lastHeartbeat: 0 });
     const report = parseRouterReport(content);
     this.#reports.set(from, report);
     if (report.isStopping) this.#stopped.add(from);
@@ -71,8 +79,16 @@ export class RouterRegistry {
   }
 
   onHeartbeat({ from, content }: TopicMessage): void {
-    const report = this.#reports.get(from);
-    if (report) this.#reports.set(from, { ...report, status: { ...report.status, ...parseRouterHeartbeat(content) } });
+    const [report, seen] = [this.#reports.get(from), this.#seen.get(from)];
+    if (!report || !seen || content === null) return;
+    seen.lastHeartbeat = ++this.#messageCount;
+    this.#reports.set(from, { ...report, status: { ...report.status, ...parseRouterHeartbeat(content) } });
+  }
+
+  /** Returns true if the router `name` has sent a heartbeat since the first report of `other`. */
+  hasRunBeside(name: string, other: string): boolean {
+    const [own, others] = [this.#seen.get(name), this.#seen.get(other)];
+    return own !== undefined && others !== undefined && own.lastHeartbeat > others.firstReport;
   }
 
   get running(): readonly string[] {
