@@ -9,14 +9,14 @@ export interface ProxySightings {
   readonly running: readonly string[];
   /** The proxies that were stopped on purpose, or have been missing for so long that they count as retired. */
   readonly retired: readonly string[];
-  /** Returns true if the proxy `listed` has sent a heartbeat since the first report of `added`. */
+  /** Returns true if the proxy `listed` has reported again since the first report of `added`. */
   readonly hasRunBeside: (listed: string, added: string) => boolean;
 }
 
 /**
  * Returns the sorted names. A proxy with a new name takes the place of a missing one, as a new pod does. A report
  * outlives its proxy by some seconds, and by all the time that etcd is stopped. A new name is therefore added only once
- * each listed proxy has sent a further heartbeat or is missing.
+ * each listed proxy has reported again or is missing.
  */
 export function updateProxyRoster(roster: readonly string[], sightings: ProxySightings): readonly string[] {
   const { running, retired, hasRunBeside } = sightings;

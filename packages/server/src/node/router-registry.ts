@@ -61,8 +61,8 @@ export class RouterRegistry {
   readonly #reports = new Map<string, CheckedRouterReport>();
   /** The routers whose last report, even an expired one, said that they were stopping. */
   readonly #stopped = new Set<string>();
-  /** The values of `#messageCount` at each router's first report and last heartbeat. */
-  readonly #seen = new Map<string, { readonly firstReport: number; lastHeartbeat: number }>();
+  /** The values of `#messageCount` at each router's first report, and at its last later report or heartbeat. */
+  readonly #seen = new Map<string, { readonly firstReport: number; lastUpdate: number }>();
   #messageCount = 0;
 
   onTopicMessage({ from, content }: TopicMessage): void {
@@ -71,7 +71,9 @@ export class RouterRegistry {
       this.#seen.delete(from);
       return;
     }
-    if (!this.#seen.has(from)) this.#seen.set(from, { firstReport: ++this.#messageCount, lastHeartbeat: 0 });
+    const seen = this.#seen.get(from);
+    if (seen) seen.lastUpdate = ++this.#messageCount;
+    else this.#seen.set(from, { firstReport: ++this.#messageCount, lastUpdate: 0 });
     const report = parseRouterReport(content);
     this.#reports.set(from, report);
     if (report.isStopping) this.#stopped.add(from);
@@ -81,14 +83,14 @@ export class RouterRegistry {
   onHeartbeat({ from, content }: TopicMessage): void {
     const [report, seen] = [this.#reports.get(from), this.#seen.get(from)];
     if (!report || !seen || content === null) return;
-    seen.lastHeartbeat = ++this.#messageCount;
+    seen.lastUpdate = ++this.#messageCount;
     this.#reports.set(from, { ...report, status: { ...report.status, ...parseRouterHeartbeat(content) } });
   }
 
-  /** Returns true if the router `name` has sent a heartbeat since the first report of `other`. */
+  /** Returns true if the router `name` has reported again since the first report of `other`. */
   hasRunBeside(name: string, other: string): boolean {
     const [own, others] = [this.#seen.get(name), this.#seen.get(other)];
-    return own !== undefined && others !== undefined && own.lastHeartbeat > others.firstReport;
+    return own !== undefined && others !== undefined && own.lastUpdate > others.firstReport;
   }
 
   get running(): readonly string[] {

@@ -37,3 +37,11 @@ test('G14: an alarm is due at once, and a change of its text is not', () => {
   expect(isReportDue(cutOff({ n1: 'timeout' }), cutOff({}), 0)).toBe(true);
   expect(isReportDue(cutOff({ n1: 'timeout' }), cutOff({ n1: 'refused' }), 0)).toBe(false);
 });
+
+test('a further report shows that a router is alive, and its first one does not', () => {
+  const routers = new RouterRegistry();
+  for (const from of ['p2', 'p1']) routers.onTopicMessage({ topic: '', from, content: STORED });
+  expect(routers.hasRunBeside('p1', 'p2')).toBe(false);
+  routers.onTopicMessage({ topic: '', from: 'p1', content: BUSY });
+  expect(routers.hasRunBeside('p1', 'p2')).toBe(true);
+});
