@@ -142,7 +142,7 @@ export class Workload {
   #classifyError(error: Error & { code?: string; severity?: string }): AppendOutcome {
     if (error.severity === 'FATAL') this.unexpectedErrors.push(`session closed: ${error.message}`);
     // A full disk is one of the faults, and the statement that hit it had no effect.
-    if (error.code === '57P01' || error.code === '53100') return 'rolled-back';
+    if (error.code === '40001' || error.code === '53100') return 'rolled-back';
     if (error.code !== '08007') this.unexpectedErrors.push(`${error.code ?? 'no code'} ${error.message}`);
     return 'unknown';
   }
@@ -158,7 +158,7 @@ export class Workload {
       } catch (error) {
         const { code, message } = error as Error & { code?: string };
         // Once rows have started to arrive, the router cannot retry the read transparently.
-        if (code !== '57P01' || !message.includes('while it sent the rows'))
+        if (code !== '40001' || !message.includes('while it sent the rows'))
           this.unexpectedErrors.push(`read: ${code ?? 'no code'} ${message}`);
       }
       await (this.#think?.() ?? new Promise(resolve => setTimeout(resolve, 20)));

@@ -122,14 +122,14 @@ async function raiseWithRetry(db, id) {
 let retryCount = 0;
 
 /**
- * Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (57P01), so the
+ * Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (40001), so the
  * caller checks and retries, at most once.
  */
 async function addWithRetry(db, title) {
   try {
     await db.add(title);
   } catch (error) {
-    if (!process.env.FAILOVER || !['08007', '57P01'].includes(sqlStateOf(error)) || retryCount > 0) throw error;
+    if (!process.env.FAILOVER || !['08007', '40001'].includes(sqlStateOf(error)) || retryCount > 0) throw error;
     retryCount += 1;
     if (!(await db.titles()).includes(title)) await db.add(title);
   }

@@ -29,9 +29,9 @@ export class WorkloadStats {
     this.unexpectedErrors.push(`read: ${code} ${message}`);
   }
 
-  /** A write on a lost primary may fail with 57P01 or 08007, but keeps its connection. Other errors are unexpected. */
+  /** A write on a lost primary may fail with 40001 or 08007, but keeps its connection. Other errors are unexpected. */
   recordFailedWrite({ code = '', message, severity }: { code?: string; message: string; severity?: string }): void {
-    if ((code !== '57P01' && code !== '08007') || severity === 'FATAL')
+    if ((code !== '40001' && code !== '08007') || severity === 'FATAL')
       this.unexpectedErrors.push(`write: ${code} ${message}`);
     this.unknown += 1;
   }

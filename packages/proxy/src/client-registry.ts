@@ -12,6 +12,7 @@ import {
   MIN_CLIENT_PROCESS_ID,
   type RouterFailure,
   type Session,
+  terminatedError,
 } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import { PAGE_SIZE } from './activity/collect.ts';
@@ -39,7 +40,8 @@ export interface ConnectedClient {
   readonly getWalSender?: () => NamedBackend | undefined;
   /** Cancels the running statement. Resolves when the server has processed the request. */
   readonly cancel: () => Promise<void>;
-  readonly end: (failure: RouterFailure) => void;
+  /** Ends the running statement, and then the connection. */
+  readonly end: (failure: RouterFailure) => Promise<void>;
 }
 
 /**
@@ -73,13 +75,8 @@ export class ClientRegistry {
     this.#worker.clientCounts.set(this.#worker.workerIndex, this.#clients.size);
   }
 
-  endAll(failure: RouterFailure): void {
-    for (const client of this.#clients.values()) client.end(failure);
-  }
-
-  /** Disconnects the clients that have no running or waiting statement and no open transaction. */
-  endIdle(failure: RouterFailure): void {
-    for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
+  async endAll(failure: RouterFailure): Promise<void> {
+    await Promise.all([...this.#clients.values()].map(client => client.end(failure)));
   }
 
   all(): IterableIterator<ConnectedClient> {
@@ -142,7 +139,7 @@ export class ClientRegistry {
   signalLocal(processId: number, signal: ClientSignal | null): string | null {
     const client = this.#clients.get(processId);
     if (signal === 'cancel') void client?.cancel();
-    if (signal === 'terminate' && client) terminateClient(client);
+    if (signal === 'terminate') void client?.end(terminatedError());
     return client?.user ?? null;
   }
 
@@ -235,9 +232,4 @@ function describeClient(client: ConnectedClient, nowMs: number): ReportedClient 
     lastRoute: session?.lastRoute ?? '',
     hasOutlivedCancel: session?.hasOutlivedCancel,
   };
-}
-
-function terminateClient({ session, socket }: ConnectedClient): void {
-  if (session) session.terminate();
-  else socket.destroy();
 }

@@ -28,7 +28,8 @@ export async function drainClients(clients: ClientRegistry, timeoutMs: number, i
       // While its last response is held back, the client cannot send the next statement. It then receives the response
       // and the end of the connection together.
       const awaitsResponse = corked.has(client) && writableLength > 0;
-      if (isIdle && (awaitsResponse || poll - lastUses.get(client)!.poll >= UNUSED_POLLS)) client.end(shutdownError());
+      if (isIdle && (awaitsResponse || poll - lastUses.get(client)!.poll >= UNUSED_POLLS))
+        void client.end(shutdownError());
     }
     for (const { socket } of corked) socket.uncork();
     corked.clear();

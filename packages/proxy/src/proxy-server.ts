@@ -17,7 +17,6 @@ import {
   RouterCounters,
   StatementSampler,
   serversReplacedError,
-  shutdownDuringRequestError,
   shutdownError,
   tooManyClientsError,
   toStartupFailure,
@@ -143,7 +142,7 @@ export class ProxyServer {
       if (topology.generation === generation) return;
       generation = topology.generation;
       this.#onEvent({ kind: 'warning', message: SERVERS_REPLACED });
-      for (const { session, end } of this.#clients.all()) end(serversReplacedError(session?.mayHaveCommitted === true));
+      void this.#clients.endAll(serversReplacedError());
       router.stop();
       router = this.#components!.router = createRouter();
       verifiers.forgetRoles();
@@ -241,8 +240,7 @@ export class ProxyServer {
     this.#unsubscribe();
     this.#unixServer?.close();
     const closed = new Promise<void>(resolve => components.server.close(() => resolve()));
-    this.#clients.endIdle(shutdownError());
-    this.#clients.endAll(shutdownDuringRequestError());
+    await this.#clients.endAll(shutdownError());
     for (const socket of this.#sockets) socket.destroySoon();
     for (const socket of this.#peerSockets) socket.destroy();
     this.#peers.stop();
@@ -480,7 +478,7 @@ export class ProxyServer {
       ...toClientInfo(authenticated, key),
       session,
       cancel: () => session.cancel(),
-      end: failure => session.fail(failure),
+      end: failure => session.terminate(failure),
     });
     await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
   }
@@ -499,7 +497,7 @@ export class ProxyServer {
       session: null,
       getWalSender: () => walSender && { member: primary.server.id, cancelKey: walSender.cancelKey },
       cancel: async () => walSender?.cancel(),
-      end: () => socket.destroy(),
+      end: async () => void socket.destroy(),
     });
     socket.once('close', onEnd);
     const { server } = primary;

@@ -16,6 +16,19 @@ export class RouterFailure extends Error {
     this.origin = origin;
   }
 
+  /**
+   * True for 08007. In a transaction block, this error must be FATAL: a driver recognizes a COMMIT in doubt by its
+   * closed connection, and libpqxx 7.10 runs the transaction again after an ERROR. Outside a block it must be an ERROR,
+   * because lib/pq 1.10.7 and Laravel 8.83 repeat a single write after a closed connection.
+   */
+  get isOutcomeUnknown(): boolean {
+    return this.fields.code === '08007';
+  }
+
+  asFatal(): RouterFailure {
+    return new RouterFailure({ ...this.fields, severity: 'FATAL' });
+  }
+
   toErrorResponse(): Buffer {
     const message = encodeErrorResponse(this.fields);
     failuresByMessage.set(message, this);
@@ -74,21 +87,15 @@ export const idleInTransactionTimeoutError = (): RouterFailure =>
   fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
 export const shutdownError = (): RouterFailure =>
   fatal('57P01', 'terminating connection because the router is shutting down');
-/** For a client whose request is still running, and may yet commit. */
-export const shutdownDuringRequestError = (): RouterFailure =>
-  fatal(
-    '08007',
-    'terminating connection because the router is shutting down: the outcome of the transaction is unknown',
-  );
-export const serversReplacedError = (mayHaveCommitted: boolean): RouterFailure =>
-  fatal(
-    mayHaveCommitted ? '08007' : '57P01',
-    `terminating connection because the database server was replaced${mayHaveCommitted ? ': the outcome of the transaction is unknown' : ''}`,
-  );
+export const serversReplacedError = (): RouterFailure =>
+  fatal('57P01', 'terminating connection because the database server was replaced');
 export const terminatedError = (): RouterFailure =>
   fatal('57P01', 'terminating connection due to administrator command');
-export const terminatedDuringRequestError = (): RouterFailure =>
-  fatal('08007', 'terminating connection due to administrator command: the outcome of the transaction is unknown');
+/** Returns the form of a FATAL error for a client whose unanswered request may have committed. */
+export const withUnknownOutcome = (failure: RouterFailure): RouterFailure =>
+  failure.fields.code === '57P01'
+    ? fatal('08007', `${failure.message}: the outcome of the transaction is unknown`)
+    : failure;
 export const authUnavailableError = (reason: string): RouterFailure =>
   fatal('57P03', `the password cannot be checked at the moment: ${reason}`);
 export const noPrimaryError = (reason: string): RouterFailure =>
@@ -199,15 +206,23 @@ export const queryCanceledError = (): RouterFailure =>
   new RouterFailure({ severity: 'ERROR', code: '57014', message: 'canceling statement due to user request' });
 
 /**
- * A server was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the
- * router did not rerun the transaction on another server.
+ * The transaction certainly did not commit, and could not continue on another server for this `reason`. SQLSTATE 40001
+ * makes drivers and frameworks run the whole transaction again.
  */
-export const serverLostRollbackError = (reason: string): RouterFailure =>
+export const transactionLostError = (reason: string): RouterFailure =>
+  error(
+    '40001',
+    'the transaction could not continue on another server, and is rolled back',
+    `It could not continue because ${reason}.`,
+    'Run the transaction again.',
+  );
+/** Like {@link transactionLostError}, for a transaction that no framework may run again by itself. */
+export const transactionWithEffectsLostError = (reason: string): RouterFailure =>
   error(
     '57P01',
-    'the server was lost: the open transaction is rolled back',
-    `It was not replayed: ${reason}.`,
-    'Roll back, then run the transaction again.',
+    'the server was lost: the transaction is rolled back, but may have had effects outside the database',
+    `It could not continue because ${reason}.`,
+    'Check those effects before you run the transaction again.',
   );
 /**
  * The primary was lost before it confirmed a commit. `reason` explains why the router cannot find out whether the
@@ -227,17 +242,6 @@ export const commitNotReplicatedError = (): RouterFailure =>
     'the wait for replicas was cancelled: the outcome of the transaction is unknown',
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
-  );
-/**
- * The transaction could not continue on another server. Uses SQLSTATE 40001, which makes drivers and frameworks retry
- * the whole transaction.
- */
-export const transactionReplayFailedError = (reason: string): RouterFailure =>
-  error(
-    '40001',
-    `the transaction could not continue on another server: ${reason}`,
-    undefined,
-    'It is rolled back: run it again.',
   );
 /** The session has lost `lostState` with a server, and is closed. 08007 means that a commit is in doubt as well. */
 export const sessionStateLostError = (
@@ -269,7 +273,7 @@ export const backendCrashedError = (): RouterFailure =>
   );
 /** The server was lost after part of a result had reached the client, so the read cannot be retried. */
 export const readInterruptedError = (): RouterFailure =>
-  error('57P01', 'the server was lost while it sent the rows of this statement');
+  error('40001', 'the server was lost while it sent the rows of this statement', undefined, 'Run it again.');
 /** A replica's agent has ended a read for which replay waited. PostgreSQL uses the same SQLSTATE for such conflicts. */
 export const replayConflictError = (member: string, reason: string): RouterFailure =>
   error(

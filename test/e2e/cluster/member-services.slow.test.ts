@@ -208,7 +208,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     expect(after.term).toBe(before.term + 1);
     await writer.stop();
     // Transactions that the server aborted during its shutdown are reported as rolled back.
-    expect(writer.errors.filter(({ code }) => code !== '57P01')).toEqual([]);
+    expect(writer.errors.filter(({ code }) => code !== '40001')).toEqual([]);
     expect(await auditLedger(client, [{ id: 1, acknowledged: writer.acknowledged }])).toEqual({
       lost: [],
       doubled: [],

@@ -62,7 +62,7 @@ describe('the primary dies', () => {
     await auditor.end();
     // A statement in flight may be rolled back or have an unknown outcome. Clients must see no other errors.
     for (const { writer } of writers)
-      expect(writer.errors.filter(e => !['08007', '57P01'].includes(e.code))).toEqual([]);
+      expect(writer.errors.filter(e => !['08007', '40001'].includes(e.code))).toEqual([]);
   });
 
   it('readers see no error when a replica is killed', async () => {

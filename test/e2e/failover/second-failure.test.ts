@@ -39,7 +39,7 @@ describe('a second failure', () => {
     await auditor.connect();
     expect(await auditLedger(auditor, writers)).toEqual({ lost: [], doubled: [] });
     for (const { writer } of writers)
-      expect(writer.errors.filter(e => !['08007', '57P01'].includes(e.code))).toEqual([]);
+      expect(writer.errors.filter(e => !['08007', '40001'].includes(e.code))).toEqual([]);
     await Promise.all([auditor, ...writers.map(w => w.client)].map(client => client.end()));
   }
 

@@ -3,13 +3,13 @@
 import type { RequestDoubt } from './facts.ts';
 
 type RecoveryError =
-  /** 57P01: the transaction certainly did not commit. */
+  /** The transaction certainly did not commit: 40001, or 57P01 if it may have had effects outside the database. */
   | 'rolled-back'
   /** 08007: the transaction may have committed. */
   | 'outcome-unknown'
   /** 40001: the transaction is rolled back, because it could not continue as if nothing had happened. */
   | 'replay-failed'
-  /** 57P01: the client has received only part of a read's rows. */
+  /** 40001: the client has received only part of a read's rows. */
   | 'read-interrupted'
   /** 57P02: the request may have crashed its server. */
   | 'backend-crashed'

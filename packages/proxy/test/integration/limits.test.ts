@@ -88,7 +88,41 @@ describe('limits of the proxy', () => {
     await until('the write runs', async () => (await sql(fixture.primary, `select pid ${sleeping}`)).length > 0);
     const [code] = await Promise.all([fatalErrorCode(writing), stopping.stop()]);
     expect(code).toBe('08007');
-    await sql(fixture.primary, `select pg_terminate_backend(pid) ${sleeping}`);
+    expect(await sql(fixture.primary, `select pid ${sleeping}`)).toEqual([]);
+  });
+
+  test.each<[string, (stopping: ProxyServer, client: WireClient) => unknown]>([
+    ['a stop', stopping => stopping.stop()],
+    ['a protocol violation', (_, client) => client.send(Buffer.from('?\0\0\0\x04'))],
+  ])('G9: a write in a lock queue has ended when %s closes its client', async (_, close) => {
+    const stopping = new ProxyServer(testProxyOptions({}), fixture.topology);
+    const { port } = await stopping.start();
+    onTestFinished(() => stopping.stop());
+    await sql(fixture.primary, 'drop table if exists paid; create table paid ()');
+    const holder = await connectClient(fixture);
+    await holder.query('begin; lock paid');
+    const writing = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+    writing.send(frontend.encodeQuery('insert into paid default values'));
+    const listWaiting = (): Promise<readonly unknown[]> =>
+      sql(fixture.primary, 'select from pg_locks where not granted');
+    await until('the write waits', async () => (await listWaiting()).length > 0);
+    await Promise.all([close(stopping, writing), fatalErrorCode(writing)]);
+    await holder.query('commit');
+    expect(await sql(fixture.primary, 'begin; lock paid; commit').then(() => holder.query('table paid'))).toMatchObject(
+      { rowCount: 0 },
+    );
+  });
+
+  test('G9: a write that outlives its cancel is confirmed before its client is closed', async () => {
+    const stopping = new ProxyServer(testProxyOptions({}), fixture.topology);
+    const writing = await WireClient.login((await stopping.start()).port, 'postgres', CREDENTIALS.superuser);
+    writing.send(frontend.encodeQuery('do $$begin perform pg_sleep(60); exception when query_canceled then end$$'));
+    const sleeping = "select from pg_stat_activity where wait_event = 'PgSleep' and query like 'do %'";
+    await until('the write runs', async () => (await sql(fixture.primary, sleeping)).length > 0);
+    const stopped = stopping.stop();
+    expect((await writing.untilReady()).map(formatWireMessage)).toEqual(['C DO\0', 'Z I']);
+    expect(await fatalErrorCode(writing)).toBe('57P01');
+    await stopped;
   });
 
   test('an idle client is disconnected, but not while its login waits for a server', async () => {

@@ -8,6 +8,7 @@ import {
   BackendMessageType,
   backend,
   type ErrorFields,
+  FrontendMessageType,
   frontend,
   ProtocolError,
   readErrorFields,
@@ -48,6 +49,8 @@ import { isTerminationMeantForHolder } from './termination.ts';
  * setting (assignable_custom_variable_name in guc.c).
  */
 export const RESERVED_NAME_SQLSTATE = '42602';
+
+const QUERY_CANCELED = '57014';
 
 /** For a request that commits, up to this many bytes of the response are withheld until the commit is confirmed. */
 const MAX_WITHHELD_BYTES = 64 * 1024;
@@ -91,6 +94,10 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
+  /** The COMMIT of a transaction block has an unknown outcome; see `RouterFailure.isOutcomeUnknown`. */
+  onCommitInDoubt(failure: RouterFailure): void;
+  /** See `RequestReader.endFlushedPart`. */
+  endOpenPart(): boolean;
   /** The session may dispatch again; see {@link InFlightQueue.pendingTerminationCount}. */
   onTerminationRuledOut(): void;
   /** More data can be sent to a backend, because its socket has drained. */
@@ -132,6 +139,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   #holdBeganAtMs = Number.NEGATIVE_INFINITY;
   /** The last term that had accepted writes when the hold began. */
   #holdBeganAfterTerm = 0;
+  #onInterrupted: (() => void) | null = null;
 
   constructor(client: ClientStream) {
     super();
@@ -269,6 +277,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (fields.severity === 'PANIC') return;
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
+    if (fields.code === QUERY_CANCELED && this.size === 1 && this.#onInterrupted !== null) return this.#onInterrupted();
     const mayRetry = entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts;
     if (entry.connection.role === 'replica' && mayRetry) {
       const outcome = this.#observer.onReplicaRefusal(entry, fields);
@@ -339,6 +348,11 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     }
   }
 
+  /** Has `onInterrupted` called in place of forwarding the error of a cancel or signal that ends the last request. */
+  interceptInterruption(onInterrupted: () => void): void {
+    this.#onInterrupted = onInterrupted;
+  }
+
   /** Call this before each cancel. */
   forgetLastCancel(): void {
     this.hasOutlivedCancel = false;
@@ -358,7 +372,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.shift();
     this.#observer.onResponseComplete(entry, connection.status);
     if (entry.request.progress.isCanceled && !entry.failed && !entry.request.hasNextPart) this.hasOutlivedCancel = true;
-    if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
+    if (entry.replacementError !== null) {
+      if (entry.statusBefore !== 'I') return this.#observer.onCommitInDoubt(entry.replacementError);
+      this.#client.add(entry.replacementError.toErrorResponse());
+    }
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (entry.hasPreamble) this.#reportParametersAfterPreamble(entry, resetSettings);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
@@ -483,10 +500,14 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   }
 
   onChunkEnd(): void {
-    const entry = this.head;
+    const entry: Entry | undefined = this.head;
     // The request has no Sync yet, so the client may have sent Flush and be waiting for the withheld messages.
-    if (entry !== undefined && !entry.request.complete && entry.connection.closeReason.fatalError === null)
+    if (entry !== undefined && !entry.request.complete && entry.connection.closeReason.fatalError === null) {
       this.#sendWithheld(entry);
+      const { connection, request, bytes, failed } = entry;
+      if (connection.pendingResponses.size === 0 && !connection.isLost)
+        entry.answered = { messageCount: request.progress.sentMessageCount, bytes, failed };
+    }
     this.#observer.flushClient();
   }
 
@@ -502,6 +523,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       this.pendingTerminationCount -= 1;
       if (!(cause instanceof SessionEnded) || this.#observer.findReplayCancelReason(from) !== null)
         return void setImmediate(() => this.#observer.onTerminationRuledOut());
+      if (this.#onInterrupted !== null) return this.#onInterrupted();
       // If the client has received only part of a row, it would read the error as the rest of that row.
       if (!this.head?.connection.isMidRow) this.#client.add(cause.fatalError);
       this.#observer.onSessionEnded();
@@ -512,7 +534,33 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     return this.#observer.getUnfinishedWork(on);
   }
 
+  /**
+   * Completes a flushed request of a transaction block whose connection is lost, if the backend had nothing left to do
+   * for it: there, neither a Sync nor a Close has an effect that a replay would not restore.
+   */
+  #completeIfAnswered(entry: Entry): void {
+    const { request, answered, statusAfter } = entry;
+    if (answered?.bytes !== entry.bytes || statusAfter === 'I' || describeRequest(request).endsTransaction) return;
+    if (entry.willRetry || entry.isStandalone || request.isTruncated) return;
+    const rest = request.messages.slice(answered.messageCount, request.complete ? -1 : undefined);
+    const isAllSent = request.progress.sentMessageCount === request.messages.length;
+    if (!isAllSent || !rest.every(({ type }) => type === FrontendMessageType.close)) return;
+    if (request.kind !== 'extended' || request.messages.at(-1)?.type === FrontendMessageType.query) return;
+    if (!request.complete && !this.#observer.endOpenPart()) return;
+    entry.failed = answered.failed;
+    for (const { nameChange } of entry.failed ? [] : rest) {
+      nameChange?.reportOutcome(true, 0);
+      this.#forward(entry, BackendMessageType.closeComplete, backend.CLOSE_COMPLETE, 0, backend.CLOSE_COMPLETE.length);
+    }
+    const status = entry.failed ? 'E' : statusAfter;
+    this.shift();
+    this.#observer.onResponseComplete(entry, status);
+    if (request.hasNextPart) request.progress.setSkipped(entry.failed);
+    else this.#client.sendReadyForQuery(status);
+  }
+
   onLost(from: BackendConnection, cause: Error): void {
+    if (this.head?.connection === from) this.#completeIfAnswered(this.head);
     const lost: InFlightRequest[] = [];
     for (const entry of this.clear()) {
       if (entry.connection === from) lost.push(entry);

@@ -26,6 +26,8 @@ import {
   writeLocalResponse,
 } from '../requests/local-response.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
+import { classifyInFailedTransaction } from '../state/failed-transaction.ts';
+import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
@@ -44,8 +46,16 @@ export class LocalResponder {
   readonly #state: SessionState;
   readonly #client: ClientStream;
   readonly #login: PoolUser;
+  readonly #session: { fail(failure: RouterFailure): void };
 
-  constructor(context: SessionContext, state: SessionState, client: ClientStream, login: PoolUser) {
+  constructor(
+    context: SessionContext,
+    state: SessionState,
+    client: ClientStream,
+    login: PoolUser,
+    session: { fail(failure: RouterFailure): void },
+  ) {
+    this.#session = session;
     this.#context = context;
     this.#state = state;
     this.#client = client;
@@ -78,9 +88,7 @@ export class LocalResponder {
       return null;
     }
     if (isIntercepted) {
-      const failure = this.#state.respondAfterFailure(request);
-      if (failure === null) this.sendResults(request, [encodeCommandTag('ROLLBACK')]);
-      else this.sendError(request, failure, this.#state.status);
+      this.#respondAfterFailure(request);
       return null;
     }
     const { sessionFloors, options } = this.#context;
@@ -90,6 +98,14 @@ export class LocalResponder {
     if (!results.every(isImmediateResult)) return this.#awaitResults(request, results);
     this.sendResults(request, results.map(encodeResult));
     return null;
+  }
+
+  #respondAfterFailure(request: ClientRequest): void {
+    const outcome = this.#state.respondAfterFailure(request);
+    if (outcome instanceof RouterFailure) return this.sendError(request, outcome, this.#state.status);
+    // The loss of the request's connection may have reverted these changes.
+    for (const { nameChange } of request.messages) nameChange?.reportOutcome(true, outcome.length);
+    this.sendResults(request, outcome.map(encodeCommandTag));
   }
 
   #runTransactionControl(request: ClientRequest): void {
@@ -159,29 +175,53 @@ export class LocalResponder {
       connection === null
         ? transaction?.loss === null && !hasUnresolvedLoss
         : connection.status === 'E' && !connection.isLost;
-    if (!keepsTransaction || request.progress.sentMessageCount > 0 || getCommitOrRollback(request) !== null)
+    // Laravel 8.83 sends no further rollback after one has failed.
+    const mustUnwind = failure.origin === 'router' && classifyInFailedTransaction(request) === 'rollback-to';
+    if (
+      !keepsTransaction ||
+      mustUnwind ||
+      request.progress.sentMessageCount > 0 ||
+      getCommitOrRollback(request) !== null
+    )
       return this.fail(request, failure);
     this.sendError(request, failure, this.#state.markStatementFailed(), connection?.parameters);
   }
 
   /**
-   * Fails the request and the open transaction. As in PostgreSQL, a failed COMMIT ends the transaction, and ROLLBACK
-   * never fails.
+   * Fails the open transaction, and also the request unless that succeeds in a lost transaction. As in PostgreSQL, a
+   * failed COMMIT ends the transaction, and ROLLBACK never fails.
    */
   fail(request: ClientRequest, failure: RouterFailure): void {
+    const state = this.#state;
     // The client is not waiting for a response, so its next request gets the error.
-    if (request.progress.state.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
-    const { status } = this.#state;
-    const endKind =
-      status !== 'I' && request.complete && request.progress.sentMessageCount === 0
-        ? getCommitOrRollback(request)
-        : null;
-    if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) {
-      this.#state.dropTransaction('E');
+    if (request.progress.state.kind === 'replay-trigger') return state.abandonTransaction(failure);
+    const isUnanswered = request.progress.sentMessageCount === 0;
+    if (state.status === 'E' && isUnanswered && request.complete && getCommitOrRollback(request) === 'commit') {
+      state.dropTransaction('E');
       return void this.respond(request);
     }
-    this.#state.markRequestRejected(request, failure);
+    if (this.#respondWithoutError(request, failure, isUnanswered)) return;
+    state.markRequestRejected(request, failure);
+    this.sendError(request, failure, state.status);
+  }
+
+  /** Like {@link fail}, for a request that was in flight on the lost connection of its transaction. */
+  failLost({ request, responseStarted, statusAfter }: InFlightRequest, failure: RouterFailure): void {
+    if (this.#respondWithoutError(request, failure, !responseStarted)) return;
+    this.#state.markRequestLost(failure, statusAfter === 'I' ? 'I' : 'E');
     this.sendError(request, failure, this.#state.status);
+  }
+
+  /** Handles the failures in a transaction block for which the client gets no ERROR. Returns false for the others. */
+  #respondWithoutError(request: ClientRequest, failure: RouterFailure, isUnanswered: boolean): boolean {
+    const state = this.#state;
+    if (state.status === 'I') return false;
+    if (failure.isOutcomeUnknown) this.#session.fail(failure.asFatal());
+    else if (isUnanswered && state.predictInLostTransaction(request).kind === 'success') {
+      state.abandonTransaction(failure);
+      this.#respondAfterFailure(request);
+    } else return false;
+    return true;
   }
 
   /**

@@ -59,7 +59,9 @@ export interface SessionLoop {
   flushClient(): void;
   /** Processes the queue and flushes the output, after a wait has ended. */
   resume(): void;
-  /** Sends this error and ends the session. */
+  /** See `RequestReader.endFlushedPart`. */
+  endOpenPart(): boolean;
+  /** Ends the session's statements, sends this FATAL error, and ends the session. */
   fail(failure: RouterFailure): void;
   end(): void;
 }

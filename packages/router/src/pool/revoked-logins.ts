@@ -105,7 +105,7 @@ export class RevokedLogins {
     const mayFinish = isConnected || (fields.code === WRONG_PASSWORD && nowMs < graceEndsAtMs);
     const clients = [...this.#clients].filter(({ user, isStarting }) => user.identity === identity && !isStarting);
     const ending = clients.filter(({ activity, pinned }) => !mayFinish || (activity === 'idle' && !pinned));
-    for (const client of ending) client.fail(new RouterFailure({ ...fields, severity: 'FATAL' }));
+    for (const client of ending) client.fail(new RouterFailure(fields).asFatal());
     if (ending.length === clients.length) for (const pool of pools) pool.invalidateConnections();
   }
 

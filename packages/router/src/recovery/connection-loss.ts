@@ -11,7 +11,7 @@ import {
 } from '@understudy/core/recovery';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import { type RouterFailure, serverLostRollbackError } from '../errors.ts';
+import type { RouterFailure } from '../errors.ts';
 import { COMMIT_TAG } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
@@ -19,6 +19,7 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
+import { mayHaveHadOutsideEffects } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { joinReplayGateIfLocked } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';
@@ -81,16 +82,23 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
         state.pins.revertUncommittedChannels();
       }
       state.recordConnectionLost(from);
-      if (lost.length > 0) retryOrFail(components, loss, decision.requests);
+      const hasOutsideEffects = mayHaveHadOutsideEffects(
+        components,
+        lost.map(({ request }) => request),
+      );
+      const explain: Explain = failure => toRouterFailure(failure, hasOutsideEffects);
+      if (lost.length > 0) retryOrFail(components, loss, decision.requests, explain);
       // If no request has reported the loss, the next one does.
       if (state.transaction?.connection === from)
-        state.abandonTransaction(loss.cancellation ?? serverLostRollbackError(decision.reason));
+        state.abandonTransaction(loss.cancellation ?? explain({ error: 'rolled-back', reason: decision.reason }));
       return;
     }
     default:
       decision satisfies never;
   }
 }
+
+type Explain = (failure: Pick<RecoveryFailure, 'error' | 'reason'>) => RouterFailure;
 
 const hasLostCommit = ({ lost }: ConnectionLoss): boolean =>
   lost.some(({ request }) => describeRequest(request).hasCommit);
@@ -140,17 +148,17 @@ function retryOrFail(
   { context, state, queue, responder }: SessionComponents<'context' | 'state' | 'queue' | 'responder'>,
   { lost, retrying, cancellation }: ConnectionLoss,
   decisions: readonly (Retry | RecoveryFailure)[],
+  explain: Explain,
 ): void {
   const toRetry = [...retrying];
   lost.forEach((entry, i) => {
-    const { request, replacementError, statusAfter } = entry;
+    const { request, replacementError } = entry;
     const decision = decisions[i] as Retry | RecoveryFailure;
     if (decision.kind === 'fail') {
-      const failure = cancellation ?? replacementError ?? toRouterFailure(decision);
+      const failure = cancellation ?? replacementError ?? explain(decision);
       // The transaction of a standalone read was not on the lost connection.
-      if (entry.isStandalone) state.markStatementFailed();
-      else state.markRequestLost(request, failure, statusAfter === 'I' ? 'I' : 'E');
-      return responder.sendError(request, failure, state.status);
+      if (entry.isStandalone) return responder.sendError(request, failure, state.markStatementFailed());
+      return responder.failLost(entry, failure);
     }
     markForRecovery(entry, 'none', i === 0);
     toRetry.push(request);

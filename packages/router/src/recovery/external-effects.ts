@@ -6,7 +6,7 @@ import { isReplayVerifiable, type ReferencedNames } from '@understudy/core/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { isReplayable } from '../requests/description/outcomes.ts';
+import { isReplayable, mayReachOutside } from '../requests/description/outcomes.ts';
 import { namesTransactionTime } from '../requests/description/transaction-time.ts';
 import { type OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
@@ -24,12 +24,8 @@ export async function findExternalEffect(
   head: ClientRequest,
   deadlineAtMs: number,
 ): Promise<string | null> {
-  const { catalog, state, queue } = components;
-  const requests = (state.transaction?.recordedRequests ?? []).map(({ request }) => request);
-  for (const queued of queue) {
-    if (queued !== head && !queued.progress.inTransaction) break;
-    if (queued.progress.attempts > 0) requests.push(queued);
-  }
+  const { catalog } = components;
+  const requests = listRequestsThatRan(components, head);
   // The cached catalog may lack DDL that the server had already applied when the requests ran.
   const usedStaleCatalog = catalog.lookup.snapshot !== null && requests.some(request => request.usedStaleCatalog);
   const obstacles = await filterWithCurrentCatalog(
@@ -40,6 +36,29 @@ export async function findExternalEffect(
   );
   if (obstacles === null) return 'the catalog could not be read in time';
   return obstacles.length === 0 ? null : describeObstacle(obstacles);
+}
+
+function listRequestsThatRan({ state, queue }: Components, head: ClientRequest | null): ClientRequest[] {
+  const requests = (state.transaction?.recordedRequests ?? []).map(({ request }) => request);
+  for (const queued of queue) {
+    if (queued !== head && !queued.progress.inTransaction) break;
+    if (queued.progress.attempts > 0) requests.push(queued);
+  }
+  return requests;
+}
+
+/**
+ * Returns true if the transaction that is about to fail may have had effects outside the database. It does not wait for
+ * the catalog, and assumes the worst of a name that the cached one lacks. `lost` are requests that were in flight.
+ */
+export function mayHaveHadOutsideEffects(components: Components, lost: readonly ClientRequest[] = []): boolean {
+  const { state, queue, classifier, catalog } = components;
+  const unrecorded = state.transaction === null ? [] : state.transaction.unrecordedRequests;
+  if (unrecorded === null) return true;
+  return [...unrecorded, ...listRequestsThatRan(components, queue.head ?? null), ...lost].some(request => {
+    reclassifyRequest(request, classifier);
+    return mayReachOutside(request) || (request.usedStaleCatalog && !catalog.hasCodeAsOf(request.arrivedAtMs, []));
+  });
 }
 
 /**

@@ -7,17 +7,22 @@ import {
   noServerAvailableError,
   type RouterFailure,
   readInterruptedError,
-  serverLostRollbackError,
-  transactionReplayFailedError,
+  transactionLostError,
+  transactionWithEffectsLostError,
 } from '../errors.ts';
 
 const CREATE_ERROR: Readonly<Record<RecoveryFailure['error'], (reason: string) => RouterFailure>> = {
-  'rolled-back': serverLostRollbackError,
+  'rolled-back': transactionLostError,
   'outcome-unknown': commitOutcomeUnknownError,
-  'replay-failed': transactionReplayFailedError,
+  'replay-failed': transactionLostError,
   'read-interrupted': readInterruptedError,
   'backend-crashed': backendCrashedError,
   'no-server': noServerAvailableError,
 };
 
-export const toRouterFailure = ({ error, reason }: RecoveryFailure): RouterFailure => CREATE_ERROR[error](reason);
+/** `hasOutsideEffects` is the result of `mayHaveHadOutsideEffects`. */
+export const toRouterFailure = (
+  { error, reason }: Pick<RecoveryFailure, 'error' | 'reason'>,
+  hasOutsideEffects: boolean,
+): RouterFailure =>
+  error === 'rolled-back' && hasOutsideEffects ? transactionWithEffectsLostError(reason) : CREATE_ERROR[error](reason);

@@ -10,7 +10,12 @@ import { encodeCommandTag } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
-import { findExternalEffect, lostRequestMayHaveWritten, mayHaveChangedSessionState } from './external-effects.ts';
+import {
+  findExternalEffect,
+  lostRequestMayHaveWritten,
+  mayHaveChangedSessionState,
+  mayHaveHadOutsideEffects,
+} from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 
 type Components = SessionComponents<
@@ -46,7 +51,7 @@ export async function recoverLostRequest(
   }
   if (decision.kind !== 'fail') return;
   if (doubt.kind === 'begin') context.stats.countRetry('given-up');
-  waiter.fail(request, toRouterFailure(decision));
+  waiter.fail(request, toRouterFailure(decision, mayHaveHadOutsideEffects(components)));
 }
 
 function describe(

@@ -38,10 +38,10 @@ export class SessionLossHandler {
    * Call this before each dispatch, and after each event that may have caused a loss.
    */
   handleLoss(): boolean {
-    const { context, state, backends, inFlight, queue } = this.#components;
+    const { context, state, backends, queue } = this.#components;
     if (backends.primary === null && state.pins.isListening) state.recordBackendStateLost();
     // A client with a request under way gets an error instead.
-    if (state.transaction?.explicitLocks && queue.size === 0 && state.hasLostExplicitLocks)
+    if (state.status === 'T' && queue.size === 0 && state.hasLostExplicitLocks)
       state.recordLoss('locks of its transaction');
     const { loss } = state;
     // Without a primary, reads go on and writes are held.
@@ -70,9 +70,7 @@ export class SessionLossHandler {
         return true;
       case 'close':
         context.stats.countRetry('session-closed');
-        // A client that has received part of a row would read the error as the rest of that row.
-        if (inFlight.head?.connection.isMidRow) this.#loop.end();
-        else this.#loop.fail(sessionStateLostError(decision.lost, 'FATAL', decision.sqlstate));
+        this.#loop.fail(sessionStateLostError(decision.lost, 'FATAL', decision.sqlstate));
         return false;
       default:
         return decision satisfies never;

@@ -12,7 +12,7 @@ import {
 import { MIXED_SESSIONS } from '@understudy/core/routing';
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
-import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
+import { type RouterFailure, transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, getCommitOrRollback, referencedStatements } from '../requests/client-request.ts';
@@ -21,7 +21,12 @@ import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/descr
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
-import { awaitCatalog, findExternalEffect, findUnverifiableWrite } from './external-effects.ts';
+import {
+  awaitCatalog,
+  findExternalEffect,
+  findUnverifiableWrite,
+  mayHaveHadOutsideEffects,
+} from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { recoverLostRequest } from './lost-request.ts';
 import { fetchSnapshot, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
@@ -103,15 +108,14 @@ export class SessionRecovery {
       return this.#waiter.blockOn(this.#waiter.awaitOrFailOnCancel(request, nextPoll, () => undefined));
     }
     if (decision.kind === 'fail') {
-      this.#countFailure(decision);
-      responder.fail(request, transaction.loss?.cancellation ?? toRouterFailure(decision));
+      responder.fail(request, this.#countAndExplain(transaction, decision));
       return 'dispatched';
     }
     if (decision.kind !== 'end') return null;
     if (decision.outcome === 'commit') state.forgetTransactionWork();
     else if (state.status === 'E') state.dropTransaction('E');
     else if (!isDeferredTransactionControl(state, request))
-      state.abandonTransaction(serverLostRollbackError('its client rolled it back'));
+      state.abandonTransaction(transactionLostError('its client rolled it back'));
     return null;
   }
 
@@ -156,8 +160,7 @@ export class SessionRecovery {
           return this.#resume(transaction, connection);
         case 'fail':
           if (findings.replay !== undefined) await this.#discardReplay(connection);
-          this.#countFailure(decision);
-          return this.#waiter.fail(request, transaction.loss?.cancellation ?? toRouterFailure(decision));
+          return this.#waiter.fail(request, this.#countAndExplain(transaction, decision));
         case 'end':
           throw new Error('only a COMMIT or ROLLBACK can end a transaction');
       }
@@ -248,7 +251,7 @@ export class SessionRecovery {
     if (state.transaction !== transaction || transaction.connection !== connection) return;
     const reason = 'the lost primary had granted one of its locks to another transaction too';
     transaction.disableReplay(reason);
-    state.abandonTransaction(transactionReplayFailedError(reason));
+    state.abandonTransaction(transactionLostError(reason));
     connection.destroy(new Error(reason));
   }
 
@@ -297,9 +300,11 @@ export class SessionRecovery {
     else void opened.then(close);
   }
 
-  #countFailure({ error }: RecoveryFailure): void {
+  #countAndExplain({ loss }: OpenTransaction, decision: RecoveryFailure): RouterFailure {
+    const { error } = decision;
     const cause = error === 'replay-failed' ? 'differs' : error === 'outcome-unknown' ? 'commit-unknown' : 'given-up';
     this.#components.context.stats.countRetry(cause);
+    return loss?.cancellation ?? toRouterFailure(decision, mayHaveHadOutsideEffects(this.#components));
   }
 }
 

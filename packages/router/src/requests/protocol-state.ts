@@ -11,7 +11,8 @@
 // 2. at a Flush, if the messages only prepare statements;
 // 3. at a Flush and within a query string, in a transaction that has not needed the primary;
 // 4. before the next statement, if a replica is running the earlier ones;
-// 5. at a Flush before the first Execute, in a transaction that the router has failed, whose COMMIT it must answer.
+// 5. at a Flush before the first Execute, in a transaction that the router has failed, whose COMMIT it must answer;
+// 6. when the connection of a transaction is lost after it has answered a Flush (`RequestReader.endFlushedPart`).
 
 export type ProtocolState =
   /** No request is open. */

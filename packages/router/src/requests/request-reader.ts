@@ -185,6 +185,19 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return true;
   }
 
+  /**
+   * Ends the open request as a part, all of whose messages have been sent. The client's further messages then form a
+   * request of their own. Returns false, and does nothing, if the request is not flushed.
+   */
+  endFlushedPart(): boolean {
+    if (this.#openRequest === null || (this.#state !== 'flushed' && this.#state !== 'skipping')) return false;
+    if (this.#state === 'flushed') this.#state = 'after-part';
+    const request = endRequest(appendMessage(this.#openRequest, END_OF_PART), 'part');
+    request.progress.markSent(request.messages.length);
+    this.#openRequest = null;
+    return true;
+  }
+
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
   resume(): void {
     this.hasDeferredMessages = false;

@@ -9,7 +9,7 @@ import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
-import { replayConflictError } from '../errors.ts';
+import { type RouterFailure, replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -369,6 +369,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   onSessionEnded(): void {
     this.#loop.end();
+  }
+
+  onCommitInDoubt(failure: RouterFailure): void {
+    this.#loop.fail(failure.asFatal());
+  }
+
+  endOpenPart(): boolean {
+    return this.#loop.endOpenPart();
   }
 
   onTerminationRuledOut(): void {

@@ -14,7 +14,7 @@ import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
-import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionReplayFailedError } from '../errors.ts';
+import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -120,7 +120,7 @@ export class PrimaryDispatcher {
     if (transaction?.reasonToRefuseWrites && !description.isPlainRead && !description.isPlainEnd)
       return last === undefined
         ? this.#waiter.blockOn(
-            this.#waiter.abortStatement(request, transactionReplayFailedError(transaction.reasonToRefuseWrites)),
+            this.#waiter.abortStatement(request, transactionLostError(transaction.reasonToRefuseWrites)),
           )
         : 'blocked';
     if (description.signalsBackend && last !== undefined) return 'blocked';

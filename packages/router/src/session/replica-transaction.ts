@@ -15,7 +15,7 @@ import {
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { transactionReplayFailedError } from '../errors.ts';
+import { transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { fetchSnapshot, forceTransactionIntoFailedState } from '../recovery/replay.ts';
@@ -144,7 +144,7 @@ export class ReplicaTransactionDispatcher {
       state.recordStuckTransaction();
       responder.fail(
         request,
-        transactionReplayFailedError(
+        transactionLostError(
           `it began on a replica, which cannot take this statement (${describeRouteReason(reason)})`,
         ),
       );

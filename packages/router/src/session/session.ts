@@ -3,6 +3,7 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { describeRouteReason, MIN_UPLOAD_BYTES, recordDuration } from '@understudy/core/routing';
 import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
@@ -10,13 +11,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
-import {
-  internalError,
-  protocolViolationError,
-  RouterFailure,
-  terminatedDuringRequestError,
-  terminatedError,
-} from '../errors.ts';
+import { internalError, protocolViolationError, RouterFailure, withUnknownOutcome } from '../errors.ts';
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
@@ -61,6 +56,9 @@ import { RequestOutcomeHandler } from './outcome-handler.ts';
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
 const LINGER_MS = 5_000;
+/** The router waits this long for the statements of a client that it closes, and repeats their cancel meanwhile. */
+const TERMINATION_TIMEOUT_MS = 2_000;
+const CANCEL_INTERVAL_MS = 20;
 
 export interface SessionOptions {
   readonly context: SessionContext;
@@ -97,6 +95,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #token: string | null;
   #isProcessingQueue = false;
   #ended = false;
+  /** Null unless the router has begun to close the client. */
+  #termination: Promise<void> | null = null;
   #requestCount = 0;
   readonly #history: SessionHistory = {
     requestAtMs: 0,
@@ -148,7 +148,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       inFlight,
       backends,
       earlyBegin: new EarlyBegin({ context, catalog, state, backends }),
-      responder: new LocalResponder(context, state, client, user),
+      responder: new LocalResponder(context, state, client, user, this),
       readCounter: new SessionReadCounter(context.stats, state, user),
       snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),
       recordRoute: (request, member, reason, connection) => {
@@ -199,7 +199,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.on('error', () => this.end());
     if (this.#token !== null) {
       const result = setConsistencyToken(this.#token, state, context);
-      if (result instanceof RouterFailure) throw new RouterFailure({ ...result.fields, severity: 'FATAL' });
+      if (result instanceof RouterFailure) throw result.asFatal();
     }
     client.syncParameters(
       await getInitialParameterStatus(context, backends, state.settings.current, () => this.#ended),
@@ -397,7 +397,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #dispatchHead(): boolean {
     const { queue } = this.#components;
     const canDispatch = this.#dispatcher.settle();
-    if (this.#ended || !this.#lossHandler.handleLoss() || this.#waiter.isWaiting) return false;
+    if (this.#ended || this.#termination !== null) return false;
+    if (!this.#lossHandler.handleLoss() || this.#waiter.isWaiting) return false;
     if (this.#components.inFlight.pendingTerminationCount > 0) return false;
     if (this.#components.state.pins.awaitsCatalog && !this.#outcomeHandler.auditor.reviewUnknownRequests())
       return false;
@@ -415,6 +416,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       return lostConnectionCount !== this.#outcomeHandler.lostConnectionCount;
     queue.markDispatched(request);
     return request.complete && (queue.size > 0 || !this.#dispatcher.hasRequestInFlight);
+  }
+
+  endOpenPart(): boolean {
+    const { queue } = this.#components;
+    if (!this.#reader.endFlushedPart()) return false;
+    queue.markDispatched(queue.head!);
+    return true;
   }
 
   // ---- External events
@@ -446,11 +454,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       state.awaitingCatalog?.hasDeferredAudit ||
       inFlight.head?.connection.role === 'primary'
     );
-  }
-
-  /** False if no unanswered request can have committed. */
-  get mayHaveCommitted(): boolean {
-    return this.#lossHandler.mayHaveCommitted;
   }
 
   /** True in an idle transaction, and while the client is to send or to fetch more rows. */
@@ -552,27 +555,47 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.inFlight.hasOutlivedCancel;
   }
 
-  /** Sends the error to the client and ends the session. */
   fail(failure: RouterFailure): void {
-    if (this.#ended) return;
-    this.#components.client.add(failure.toErrorResponse());
-    this.end();
+    void this.terminate(failure);
   }
 
   /**
-   * Ends the session as pg_terminate_backend does. Its backends exit, and do not finish their statements as they would
-   * for a client that has left: an abandoned ALTER TABLE would stay in its lock queue, and commit later.
+   * Ends the session with a FATAL error, as pg_terminate_backend does. Its statements end first, and do not run on as
+   * they would for a client that has left: many drivers repeat a write after a closed connection. A statement that
+   * completes before the cancel reaches it is confirmed to the client. Resolves when the session has ended.
    */
-  terminate(): void {
-    if (this.#ended) return;
-    const held: BackendConnection[] = [];
-    this.forEachBackend(connection => held.push(connection));
-    for (const connection of held) this.#components.backends.detach(connection);
-    this.#components.client.add(
-      (this.mayHaveCommitted ? terminatedDuringRequestError() : terminatedError()).toErrorResponse(),
-    );
-    this.#close(false);
-    for (const connection of held) if (!connection.isLost) connection.abort();
+  terminate(failure: RouterFailure): Promise<void> {
+    return (this.#termination ??= this.#endStatementsAndClose(failure));
+  }
+
+  async #endStatementsAndClose(failure: RouterFailure): Promise<void> {
+    const { context, state, client, inFlight, backends } = this.#components;
+    const close = (): void => {
+      if (this.#ended) return;
+      const held: BackendConnection[] = [];
+      this.forEachBackend(connection => held.push(connection));
+      for (const connection of held) backends.detach(connection);
+      // A client that has received part of a row would read the error as the rest of that row.
+      if (!inFlight.head?.connection.isMidRow)
+        client.add((this.#lossHandler.mayHaveCommitted ? withUnknownOutcome(failure) : failure).toErrorResponse());
+      this.#close(false);
+      for (const connection of held) if (!connection.isLost) connection.abort();
+    };
+    inFlight.interceptInterruption(close);
+    const deadlineAtMs = performance.now() + TERMINATION_TIMEOUT_MS;
+    while (!this.#ended && inFlight.head !== undefined && !this.waitsForClient) {
+      const { connection } = inFlight.head;
+      // A session that has lost its locks must be closed at once, also if a replica hangs.
+      if (connection.role === 'replica' && state.loss !== null) break;
+      if (performance.now() >= deadlineAtMs) {
+        const message = `a statement of a closed client ignored its cancel, and may still run on ${connection.member}`;
+        context.onEvent({ kind: 'warning', message });
+        break;
+      }
+      await connection.cancel(deadlineAtMs - performance.now());
+      await sleep(CANCEL_INTERVAL_MS);
+    }
+    close();
   }
 
   get user(): PoolUser {
@@ -588,7 +611,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   end(): void {
-    if (!this.#ended) this.#close(true);
+    if (!this.#ended) this.#close(this.#termination === null);
   }
 
   #close(letsCommitFinish: boolean): void {

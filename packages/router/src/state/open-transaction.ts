@@ -6,6 +6,7 @@ import {
   buildBeginStatements,
   mergeTransactionModes,
   type RoutingHints,
+  type StatementCacheEntry,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
@@ -15,8 +16,9 @@ import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { type RouterFailure } from '../errors.ts';
 import type { ReplicaRead } from '../freshness/commit-visibility.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
-import { type ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, withoutLargeMessages } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { mayReachOutside } from '../requests/description/outcomes.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
 import { updateOpenReads } from '../requests/open-reads.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
@@ -25,6 +27,8 @@ import { isRepeatableUnseen } from '../requests/repeat-setup.ts';
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
+/** Beyond this many `unrecordedRequests`, a transaction counts as having had effects outside the database. */
+const MAX_UNRECORDED_REQUESTS = 100;
 /** A transaction with more savepoint and setting commands than this stays on its server, so they run only once. */
 const MAX_SETUP_REQUESTS = 100;
 const MAX_SETUP_BYTES = 64 * 1024;
@@ -143,6 +147,11 @@ class Transaction {
   hasTimeAfterReads = false;
   #isolationOverride: TransactionModes['isolation'] = null;
   recordedRequests: readonly RecordedRequest[] = EMPTY_LIST;
+  /**
+   * Once replay is disabled, the requests that may have had effects outside the database. A newer catalog can still
+   * rule that out. Null if there are too many.
+   */
+  unrecordedRequests: readonly ClientRequest[] | null = EMPTY_LIST;
   #recordedBytes = 0;
   /** See {@link updateOpenReads}. Null once the transaction has done anything besides reads and `#setupRequests`. */
   #openReads: ReadonlySet<string> | null = NO_READS;
@@ -280,11 +289,11 @@ class Transaction {
     this.mayHaveChangedSettings ||= description.mayChangeSettings;
     if (this.hasBeenOnPrimary && this.explicitLocks !== 'unverifiable')
       this.explicitLocks = description.explicitLocks ?? this.explicitLocks;
-    if (this.replayDisabledReason !== null) return;
-    if (digest === null) return this.disableReplay('one of its answers was too long');
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
-    if (this.recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
-      return this.disableReplay('it has done too much');
+    if (digest === null) this.disableReplay('one of its answers was too long');
+    else if (this.recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
+      this.disableReplay('it has done too much');
+    if (digest === null || this.replayDisabledReason !== null) return this.#keepIfItMayReachOutside(request);
     this.recordedRequests = append(this.recordedRequests, { request, digest, returnedRows, ranInFailedTransaction });
     this.hasOnlySetup &&=
       this.recordedRequests.length < MAX_SETUP_REQUESTS && this.#recordedBytes < MAX_SETUP_BYTES && description.isSetup;
@@ -352,10 +361,20 @@ class Transaction {
 
   /** Discards the recorded requests and stops recording. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
-    this.replayDisabledReason ??= reason;
+    if (this.replayDisabledReason !== null) return;
+    this.replayDisabledReason = reason;
     this.hasOnlySetup = false;
+    for (const { request } of this.recordedRequests) this.#keepIfItMayReachOutside(request);
     this.recordedRequests = EMPTY_LIST;
     this.#onChange?.();
+  }
+
+  #keepIfItMayReachOutside(request: ClientRequest): void {
+    const kept = this.unrecordedRequests;
+    if (kept === null || !(request.usedStaleCatalog || mayReachOutside(request))) return;
+    const isKnown = (text: StatementCacheEntry): boolean => kept.some(each => each.executedTexts.includes(text));
+    if (!request.runsUnknownSql && request.executedTexts.every(isKnown)) return;
+    this.unrecordedRequests = kept.length < MAX_UNRECORDED_REQUESTS ? [...kept, withoutLargeMessages(request)] : null;
   }
 }
 

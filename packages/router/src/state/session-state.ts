@@ -32,7 +32,6 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { type RouterFailure, sessionStateLostError } from '../errors.ts';
 import {
   type ClientRequest,
-  getCommitOrRollback,
   getHints,
   isConfinedToFailedTransaction,
   runsUserCode,
@@ -44,7 +43,11 @@ import { bindSettingNames, isOnlyMaintenance, pinForUnknownEffects } from '../re
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { findPinCountChange, getAppliedSessionEffects } from './applied-effects.ts';
-import { classifyInFailedTransaction, isErrorIgnored } from './failed-transaction.ts';
+import {
+  classifyInFailedTransaction,
+  type LostTransactionOutcome,
+  runInLostTransaction,
+} from './failed-transaction.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { AUDITABLE_PINS, BackendPins } from './pins.ts';
@@ -121,6 +124,8 @@ class State {
    * client has received the error yet.
    */
   #lostTransaction: 'unreported' | 'reported' | null = null;
+  /** True if the transaction that was dropped last had asked for an advisory lock or a table lock. */
+  #hadExplicitLocks = false;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
   /**
@@ -550,8 +555,11 @@ class State {
 
   /** True if the client still believes in locks that it has asked for, and that no replay will restore. */
   get hasLostExplicitLocks(): boolean {
+    if (this.status !== 'T') return false;
+    // On a server, a rollback to a savepoint keeps the locks from before it.
+    if (this.#lostTransaction === 'reported') return this.#hadExplicitLocks;
     const locks = this.transaction?.explicitLocks;
-    if (!locks || this.status !== 'T') return false;
+    if (!locks) return false;
     return this.#lostTransaction === 'unreported' || (locks === 'unverifiable' && this.transaction?.loss !== null);
   }
 
@@ -599,15 +607,19 @@ class State {
    */
   markRequestRejected(request: ClientRequest, failure: RouterFailure): void {
     if (this.status === 'I' && !opensTransaction(request)) return;
-    const endsTransaction =
-      classifyInFailedTransaction(request) === 'commit' && request.progress.sentMessageCount === 0;
-    this.markRequestLost(request, failure, endsTransaction ? 'I' : 'E');
+    const outcome = request.progress.sentMessageCount === 0 ? this.predictInLostTransaction(request) : null;
+    this.markRequestLost(failure, outcome?.kind === 'failure' ? outcome.status : 'E');
   }
 
-  /** Records that the request gets this error, and loses its transaction. `status` is `I` if it ends that. */
-  markRequestLost(request: ClientRequest, failure: RouterFailure, status: 'I' | 'E'): void {
+  /** Records that a request gets this error, and loses its transaction. `status` is `I` if it ends that. */
+  markRequestLost(failure: RouterFailure, status: 'I' | 'E'): void {
     if (status === 'E') this.abandonTransaction(failure);
-    if (this.status !== 'T' || !isErrorIgnored(classifyInFailedTransaction(request))) this.dropTransaction(status);
+    this.dropTransaction(status);
+  }
+
+  /** Returns the outcome that the request has if the transaction is lost. Changes nothing. */
+  predictInLostTransaction(request: ClientRequest): LostTransactionOutcome {
+    return runInLostTransaction(request, this.status, !this.pins.has('statements prepared with SQL'));
   }
 
   /** Drops the open transaction, whose failure the client knows of. `status` is the one that the client now assumes. */
@@ -615,11 +627,14 @@ class State {
     this.#lostTransaction = status === 'I' ? null : 'reported';
     // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes
     // inherited through AND CHAIN remain.
-    if (this.transaction !== null)
+    if (this.transaction !== null) {
       this.#modesAfterLostTransaction = this.transaction.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES;
+      this.#hadExplicitLocks = this.transaction.explicitLocks === 'unverifiable';
+    }
     this.#enter(status, null);
     this.routerSettingScopes.applyStatements([], true, status !== 'I');
     if (status !== 'I') return;
+    this.#hadExplicitLocks = false;
     this.transactionHasWritten = false;
     this.#mayHaveWrittenUndetected = false;
   }
@@ -637,7 +652,7 @@ class State {
     if (this.#lostTransaction !== null) return true;
     if (this.transactionFailure === null) return this.lostState.length > 0;
     const kind = classifyInFailedTransaction(request);
-    return this.lostState.length > 0 || kind === 'commit' || kind === 'deallocate' || kind === 'other';
+    return this.lostState.length > 0 || kind === 'commit' || kind === 'other';
   }
 
   /**
@@ -663,30 +678,31 @@ class State {
     this.#enter(status, createTransaction(modes, getHints(request), modes));
   }
 
-  /**
-   * Applies a request for which {@link interceptsRequest} is true. Returns its error, or null if it succeeds, in which
-   * case any statement of it gets the command tag ROLLBACK.
-   */
-  respondAfterFailure(request: ClientRequest): RouterFailure | null {
-    const kind = classifyInFailedTransaction(request);
+  /** Applies a request for which {@link interceptsRequest} is true. Returns its error, or else its command tags. */
+  respondAfterFailure(request: ClientRequest): RouterFailure | readonly string[] {
     const failure = this.transactionFailure;
-    if (this.#lostTransaction === null && failure !== null && this.lostState.length === 0 && kind !== 'commit')
-      return failure;
-    if (this.#lostTransaction !== null && kind === 'no-statement') return null;
-    // Without an error of the router's, it was PostgreSQL that had failed the lost transaction.
-    const rollsBack = getCommitOrRollback(request) === 'rollback' || (kind === 'commit' && failure === null);
-    if (this.#lostTransaction === null || !rollsBack) {
-      const error = failure ?? sessionStateLostError(this.lostState, 'ERROR', '57P01');
-      this.markRequestRejected(request, error);
-      return error;
+    const isCommit = classifyInFailedTransaction(request) === 'commit';
+    if (this.#lostTransaction === null) {
+      if (failure !== null && this.lostState.length === 0 && !isCommit) return failure;
+    } else {
+      // Without an error of the router's, it was PostgreSQL that had failed the lost transaction.
+      const outcome = isCommit && failure === null ? ROLLED_BACK : this.predictInLostTransaction(request);
+      if (outcome.kind === 'success') {
+        if (outcome.status !== 'I') this.#enter(outcome.status);
+        else if (request.statements.some(isChained)) {
+          this.#replaceLostTransaction(request, 'T');
+          this.routerSettingScopes.applyStatements(request.statements, false, true);
+        } else this.dropTransaction('I');
+        return outcome.tags;
+      }
     }
-    if (request.statements.some(isChained)) {
-      this.#replaceLostTransaction(request, 'T');
-      this.routerSettingScopes.applyStatements(request.statements, false, true);
-    } else this.dropTransaction('I');
-    return null;
+    const error = failure ?? sessionStateLostError(this.lostState, 'ERROR', '57P01');
+    this.markRequestRejected(request, error);
+    return error;
   }
 }
+
+const ROLLED_BACK: LostTransactionOutcome = { kind: 'success', tags: ['ROLLBACK'], status: 'I' };
 
 const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   request.complete &&

@@ -121,8 +121,8 @@ describe('a primary is lost', () => {
     await caughtUp();
     await fixture.primary.server.fence();
     markPrimaryAbsent('n1 is down');
-    expect((await expectFailure(c.query('INSERT INTO t VALUES (8)'))).code).toBe('57P01');
-    expect((await expectFailure(c.query('SELECT 1'))).code).toBe('57P01');
+    expect((await expectFailure(c.query('INSERT INTO t VALUES (8)'))).code).toBe('40001');
+    expect((await expectFailure(c.query('SELECT 1'))).code).toBe('40001');
     expect((await c.query('ROLLBACK')).command).toBe('ROLLBACK');
     await failOver();
     expect((await c.query('SELECT count(*)::int AS n FROM t')).rows).toEqual([{ n: 0 }]);
@@ -136,7 +136,7 @@ describe('a primary is lost', () => {
     await caughtUp();
     await fixture.primary.server.fence();
     await failOver();
-    expect((await expectFailure(c.query('COMMIT'))).code).toBe('57P01');
+    expect((await expectFailure(c.query('COMMIT'))).code).toBe('40001');
     expect((await c.query('SELECT count(*)::int AS n FROM t')).rows).toEqual([{ n: 0 }]);
   });
 
@@ -154,7 +154,7 @@ describe('a primary is lost', () => {
     );
     await fixture.primary.server.fence();
     expect((await writing).code).toBe('08007');
-    expect((await sleeping).code).toBe('57P01');
+    expect((await sleeping).code).toBe('40001');
     await d.query('ROLLBACK');
   });
 
@@ -166,7 +166,7 @@ describe('a primary is lost', () => {
     await idle.query('INSERT INTO t VALUES (2)');
     await caughtUp();
     await failOver();
-    expect((await expectFailure(c.query('COMMIT'))).code).toBe('57P01');
+    expect((await expectFailure(c.query('COMMIT'))).code).toBe('40001');
     await idle.query('INSERT INTO t VALUES (3)');
     expect(await sql(n2, 'SELECT i FROM t ORDER BY i')).toEqual([{ i: 2 }, { i: 3 }]);
     expect(await sql(fixture.primary, 'SELECT i FROM t ORDER BY i')).toEqual([{ i: 2 }]);

@@ -59,7 +59,7 @@ describe('a commit in flight', () => {
     const { outcome } = await blockCommit('lost', () => runStatements(c, ['commit']));
     await killPrimaryAndFailOver();
     const isCommitted = (await rowsOnNewPrimary()).includes(7);
-    expect([isCommitted, ...(await outcome)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
+    expect([isCommitted, ...(await outcome)]).toEqual([false, expect.stringMatching(/^(08007|40001) /)]);
   });
 
   /**
@@ -84,7 +84,7 @@ describe('a commit in flight', () => {
     const { outcome } = await blockCommit('lost', () => runStatements(c, ['commit']));
     expect(await sql(fixture.primary, 'TABLE t')).toEqual([{ i: 7 }]);
     await killPrimaryAndFailOver();
-    expect(await outcome).toEqual([expect.stringMatching(/^08007 /)]);
+    expect(await outcome).toEqual([expect.stringMatching(/^08007 .* closed$/)]);
     expect(fixture.proxy.stats().retries).toHaveProperty('commit-unknown', 1);
   });
 
@@ -96,7 +96,7 @@ describe('a commit in flight', () => {
     const { outcome } = await blockCommit('lost', () => runStatements(c, ['commit']));
     await killPrimaryAndFailOver();
     expect([await outcome, (await rowsOnNewPrimary()).includes(7)]).toEqual([
-      [expect.stringMatching(/^08007 /)],
+      [expect.stringMatching(/^08007 .* closed$/)],
       false,
     ]);
   });
@@ -388,7 +388,7 @@ describe('a commit in flight', () => {
     await runStatements(c, ["set understudy.continuity = 'commits'", 'begin', 'insert into t values (7)']);
     const { outcome } = await blockCommit('lost', () => runStatements(c, ['commit']));
     await killPrimaryAndFailOver();
-    expect(await outcome).toEqual([expect.stringMatching(/^57P01 .* I$/)]);
+    expect(await outcome).toEqual([expect.stringMatching(/^40001 .* I$/)]);
     expect(await rowsOnNewPrimary()).not.toContain(7);
   });
 });

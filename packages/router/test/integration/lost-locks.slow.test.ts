@@ -123,7 +123,7 @@ test('a write is remembered when a later request fails before its COMMIT', async
   const c = await openTransaction('insert into t values (1)');
   await runStatements(c, ['savepoint s; select 1 / 0; commit', 'rollback to s']);
   await killPrimaryAndFailOver();
-  expect(await commit(c)).toMatch(/^57P01 .* I$/);
+  expect(await commit(c)).toMatch(/^40001 .* I$/);
 });
 
 test('a read counts as a write if the router has since learned that its function writes', async () => {
@@ -135,7 +135,7 @@ test('a read counts as a write if the router has since learned that its function
   resumeCatalogRefresh();
   await waitForCatalogRefresh();
   await killPrimaryAndFailOver();
-  expect(await commit(c)).toMatch(/^57P01 .* I$/);
+  expect(await commit(c)).toMatch(/^40001 .* I$/);
 });
 
 describe('a read that a schema change has turned into a write, unseen by the router', () => {
@@ -157,7 +157,7 @@ describe('a read that a schema change has turned into a write, unseen by the rou
   ])('is reported as rolled back if its transaction %s', async (_, text) => {
     const c = await writeUnnoticed();
     await killPrimaryAndFailOver();
-    await expect(c.query(text)).rejects.toMatchObject({ code: '57P01' });
+    await expect(c.query(text)).rejects.toMatchObject({ code: '40001' });
     expect((await rowsOnNewPrimary()).slice(0, -5)).toEqual([]);
   });
 
@@ -165,7 +165,7 @@ describe('a read that a schema change has turned into a write, unseen by the rou
     const c = await writeUnnoticed();
     await c.query("select repeat('x', 5000000)");
     await killPrimaryAndFailOver();
-    expect(await commit(c)).toMatch(/^57P01 .* I$/);
+    expect(await commit(c)).toMatch(/^40001 .* I$/);
   });
 
   test('has an unknown outcome if its COMMIT was in flight', async () => {
@@ -176,6 +176,6 @@ describe('a read that a schema change has turned into a write, unseen by the rou
     await until('the commit waits', async () => (await sql(fixture.primary, waits)).length);
     await waitForReplicaCatchUp(fixture);
     await killPrimaryAndFailOver();
-    expect(await outcome).toMatch(/^08007 .* I$/);
+    expect(await outcome).toMatch(/^08007 .* closed$/);
   });
 });

@@ -5,6 +5,7 @@ import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
 import { type ReferencedNames } from '../statement/parsed-query.ts';
+import { maxSideEffectLevel } from '../statement/side-effects.ts';
 
 /**
  * Built-in functions that write but are safe to replay, because their work is rolled back with the transaction. The
@@ -24,6 +25,18 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
     (sideEffects === 'nothing' || sideEffects === 'transaction') &&
     statements.every(isTransactional) &&
     functions.every(({ name }) => isReplayableFunction(name))
+  );
+}
+
+/**
+ * Returns true if the query may do something outside its database that a rollback does not undo, so that an application
+ * must not run it again unchecked. The catalog counts code that does so among the code that leaves session state.
+ */
+export function mayHaveOutsideEffects({ statements, functions, sideEffects }: ParsedQuery): boolean {
+  return (
+    maxSideEffectLevel(sideEffects, 'settings') !== 'settings' ||
+    statements.some(each => each.kind === 'unknown' || (each.kind === 'copy' && each.via !== 'client')) ||
+    functions.some(({ name }) => hasNonTransactionalEffect(name))
   );
 }
 

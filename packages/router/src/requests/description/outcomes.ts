@@ -1,6 +1,6 @@
 // Says what a request may have done by the time that its connection is lost.
 
-import { isQueryReplayable, statementsMayCommitWrite } from '@understudy/core/sql';
+import { isQueryReplayable, mayHaveOutsideEffects, statementsMayCommitWrite } from '@understudy/core/sql';
 import { type TransactionStatus } from '@understudy/wire';
 import { type ClientRequest } from '../client-request.ts';
 import { isLargeObjectCall } from '../large-objects.ts';
@@ -34,6 +34,11 @@ export function isReplayable(request: ClientRequest): boolean {
 export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return describeRequest(request).mayWrite && !isReplayable(request);
 }
+
+/** Returns true if the request, as it is classified now, may have effects outside the database. */
+export const mayReachOutside = (request: ClientRequest): boolean =>
+  (request.runsUnknownSql && !isLargeObjectCall(request.messages)) ||
+  request.executedTexts.some(text => mayHaveOutsideEffects(text.parsed));
 
 /** Returns true if the request starts with BEGIN and leaves a transaction open. */
 export function opensTransaction(request: ClientRequest): boolean {

@@ -54,7 +54,7 @@ describe('G6: a transaction that held locks on the lost primary', () => {
     const rowHolder = await openTransaction('select from t as alias where i = 1 for update of alias');
     await killPrimaryAndFailOver();
     for (const [error] of await closed) expect(error.message).toContain('locks of its transaction');
-    expect(await commit(writer)).toMatch(/^(40001|57P01) .* I$/);
+    expect(await commit(writer)).toMatch(/^40001 .* I$/);
     expect(await commit(rowHolder)).toBe(COMMITTED);
   });
 });
@@ -132,7 +132,7 @@ test('G9: a transaction continues only if its replay must store the same values'
   const ordinary = await openTransaction('update t set i = i + 10 where i = 1', 'insert into a values (2, now())');
   await killPrimaryAndFailOver();
   expect(await commit(ordinary)).toBe(COMMITTED);
-  for (const c of refused) expect(await commit(c)).toMatch(/^57P01 .* I$/);
+  for (const c of refused) expect(await commit(c)).toMatch(/^40001 .* I$/);
   expect(await callerClosed).toMatchObject([{ code: '57P01' }]);
   expect(await sql(n2, 'SELECT i FROM a')).toEqual([{ i: 2 }]);
 });

@@ -52,14 +52,15 @@ async function begin(continuity = 'on'): Promise<WireClient> {
   return client;
 }
 
+const LIST_OPEN = 'SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL';
+
 /** The router closes the connections of the previous term. */
 async function loseConnections(): Promise<void> {
-  const listOpen = "SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'";
-  const pids = (await sql(fixture.primary, listOpen)).map(({ pid }) => pid);
+  const pids = (await sql(fixture.primary, LIST_OPEN)).map(({ pid }) => pid);
   fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, []));
   await until(
     'the backends exit',
-    async () => (await sql(fixture.primary, `${listOpen} AND pid IN (${pids})`)).length === 0,
+    async () => (await sql(fixture.primary, `${LIST_OPEN} AND pid IN (${pids})`)).length === 0,
   );
 }
 
@@ -70,7 +71,7 @@ const CLOSE = frontend.encodeClose({ kind: 'statement', name: 's' });
 const EXECUTE: Request = [frontend.encodeBind('', 'end'), frontend.encodeExecute()];
 
 describe.each([
-  { cause: 'a lost connection', continuity: 'off', code: '57P01' },
+  { cause: 'a lost connection', continuity: 'off', code: '40001' },
   { cause: 'a failed replay', continuity: 'on', code: '40001' },
   { cause: 'a limit of the router', continuity: 'on', code: '54000' },
 ])('after $cause', ({ continuity, code }) => {
@@ -100,14 +101,95 @@ describe.each([
   });
 });
 
-test.each(['deallocate s', 'savepoint b; deallocate s; release b', '/* ping */'])(
-  'G9: a driver that ignores the error of "%s" sees no failed transaction that it would roll back by itself',
-  async text => {
-    const client = await begin('off');
+describe.each(['off', 'on'])('a lost transaction with continuity %s acts as a doomed SERIALIZABLE one', continuity => {
+  test.each<[string, readonly Request[], string]>([
+    ['it unwinds after an error', ['table t', 'rollback to a', 'release a', 'commit'], '! E ROLLBACK T RELEASE T ! I'],
+    ['it unwinds first', ['rollback to a; release a', 'table t', 'rollback'], 'ROLLBACK RELEASE T ! E ROLLBACK I'],
+    ['it nests further', ['savepoint b', 'release b', 'release a; commit'], 'SAVEPOINT T RELEASE T ! I'],
+    ['a failed one sets no savepoint', ['table t', 'savepoint b', 'release a', 'rollback'], '! E ! E ! E ROLLBACK I'],
+    ['it ends after a savepoint', ['table t', 'rollback to a; rollback'], '! E ROLLBACK ROLLBACK I'],
+    ['it unwinds by Execute', [prepare('rollback to a'), EXECUTE, EXECUTE, 'commit'], 'T ROLLBACK T ROLLBACK T ! I'],
+    ['a flushed Execute unwinds', [[extendedQuery('rollback to a'), frontend.FLUSH], 'commit'], 'ROLLBACK T ! I'],
+    // Drivers send these by themselves, and some would roll back unasked or skip the COMMIT after an error.
+    ['a ping succeeds', ['/* ping */', 'table t', '', 'commit'], 'T ! E E ! I'],
+    ['DEALLOCATE succeeds', ['deallocate s', 'commit', [frontend.encodeParse('s', '')]], 'DEALLOCATE T ! I I'],
+    [
+      "psqlODBC's DEALLOCATE succeeds",
+      ['savepoint b; deallocate s; release b', 'commit'],
+      'SAVEPOINT DEALLOCATE RELEASE T ! I',
+    ],
+  ])('G9: %s', async (_, requests, expected) => {
+    const client = await begin(continuity);
     await loseConnections();
-    expect(await oneByOne(client, text, text, 'commit', '')).toBe('57P01 T 57P01 T 57P01 I I');
-  },
-);
+    const responses = await oneByOne(client, ...requests, 'insert into t values (2)');
+    expect(responses).toBe(`${expected} INSERT I`.replaceAll('!', '40001'));
+    expect(await storedRows()).toEqual([2]);
+  });
+});
+
+/** Loses the connection of the only open transaction after the router has sent the request to it. */
+async function loseInFlight<T>(send: () => Promise<T>): Promise<T> {
+  const [backend] = await sql(fixture.primary, LIST_OPEN);
+  process.kill(Number(backend!['pid']), 'SIGSTOP');
+  try {
+    const outcome = send();
+    await until('the request is sent', async () => fixture.proxy.stats().sessions.active === 1);
+    fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, []));
+    return await outcome;
+  } finally {
+    process.kill(Number(backend!['pid']), 'SIGCONT');
+    await until('the backend exits', async () => {
+      return (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE pid = ${backend!['pid']}`)).length === 0;
+    });
+  }
+}
+
+test.each<[string, Request, readonly Request[], string]>([
+  ['ROLLBACK TO', 'rollback to a', ['commit'], 'ROLLBACK T 40001 I'],
+  ['ROLLBACK', 'rollback', [], 'ROLLBACK I'],
+  [
+    'named ROLLBACK',
+    [...prepare('rollback'), ...EXECUTE] as Buffer[],
+    ['begin', EXECUTE],
+    'ROLLBACK I BEGIN T ROLLBACK I',
+  ],
+])('G9: a %s that is lost on its way succeeds', async (_, request, later, expected) => {
+  const client = await begin('off');
+  const response = await loseInFlight(() => pipeline(client, request));
+  expect(`${response} ${await oneByOne(client, ...later)}`.trim()).toBe(expected);
+});
+
+test('G6: a client that rolls back to a savepoint does not go on without its locks', async () => {
+  const client = await begin();
+  await oneByOne(client, 'select pg_advisory_xact_lock(1)', 'savepoint b');
+  expect(await loseInFlight(() => pipeline(client, 'table t'))).toBe('40001 E');
+  expect(await pipeline(client, 'rollback to b')).toBe('ROLLBACK T');
+  expect(readErrorFields((await client.until('E')).at(-1)!.frame)).toMatchObject({ severity: 'FATAL', code: '57P01' });
+});
+
+describe('the code of a lost transaction', () => {
+  const NO_EFFECT = 'select pg_cancel_backend(0)';
+  const TOO_MUCH = Array<string>(1_001).fill('insert into t values (1)');
+  beforeAll(async () => {
+    await sql(fixture.primary, 'CREATE SEQUENCE ids');
+  });
+  const distinct = (count: number): string[] => Array.from({ length: count }, (_, i) => `select i as c${i} from t`);
+
+  test.each<[string, string, readonly string[]]>([
+    ['currval()', '40001', ["select nextval('ids')", "select currval('ids')"]],
+    ['a subquery', '40001', ['insert into t select * from t']],
+    ['more than the router records', '40001', [...TOO_MUCH, ...distinct(200)]],
+    ['a signal', '57P01', [NO_EFFECT]],
+    ['a signal before currval()', '57P01', [NO_EFFECT, "select nextval('ids')", "select currval('ids')"]],
+    ['a signal after more than the router records', '57P01', [...TOO_MUCH, NO_EFFECT]],
+    ['a program', '57P01', ["copy t to program 'cat >/dev/null'"]],
+  ])('G9: after %s is %s', async (_, code, texts) => {
+    const client = await begin('commits');
+    await pipeline(client, ...texts);
+    await loseConnections();
+    expect(await oneByOne(client, 'commit')).toBe(`${code} I`);
+  });
+});
 
 test('G9: a COMMIT fails behind a statement that the router refuses as it sends it', async () => {
   const client = await begin();
@@ -121,7 +203,7 @@ test('G6: a DEALLOCATE on the server takes no lock for whose loss the session wo
   const client = await begin('off');
   await oneByOne(client, 'savepoint b; deallocate s; release b');
   await loseConnections();
-  expect(await oneByOne(client, 'commit', 'select 1')).toBe('57P01 I SELECT I');
+  expect(await oneByOne(client, 'commit', 'select 1')).toBe('40001 I SELECT I');
 });
 
 test('a rollback to a savepoint recovers from a limit of the router, but not from a lost connection', async () => {
@@ -130,7 +212,7 @@ test('a rollback to a savepoint recovers from a limit of the router, but not fro
   expect(await storedRows()).toEqual([1]);
   const lost = await begin('off');
   await loseConnections();
-  expect(await oneByOne(lost, 'rollback to a', 'commit')).toBe('57P01 E 57P01 I');
+  expect(await oneByOne(lost, 'rollback to a', 'commit')).toBe('ROLLBACK T 40001 I');
 });
 
 test('G10: a transaction that PostgreSQL has failed ends as on one server', async () => {
@@ -151,5 +233,46 @@ test('G9: COMMIT fails after a request that did not reach its ROLLBACK', async (
   const client = await begin('off');
   await loseConnections();
   const request = [frontend.encodeParse('', 'select 2'), extendedQuery('rollback'), extendedQuery('begin')];
-  expect(await oneByOne(client, request, 'commit')).toBe('25P02 E 57P01 I');
+  expect(await oneByOne(client, request, 'commit')).toBe('25P02 E 40001 I');
+});
+
+describe('a commit whose outcome is unknown', () => {
+  async function startCommit(...requests: readonly string[]): Promise<WireClient> {
+    const client = await begin('off');
+    await oneByOne(client, ...requests.slice(0, -1));
+    await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
+    onTestFinished(() => fixture.primary.server.setSynchronousNames({ kind: 'none' }, 60_000));
+    client.send(frontend.encodeQuery(requests.at(-1)!));
+    const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    await until('the commit waits', async () => (await sql(fixture.primary, waits)).length === 1);
+    return client;
+  }
+  const readError = async (client: WireClient): Promise<object> =>
+    readErrorFields((await client.until('E')).at(-1)!.frame);
+
+  describe.each([
+    [
+      'a lost connection',
+      () => fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, [])),
+    ],
+    [
+      'a cancel',
+      () => sql(fixture.primary, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"),
+    ],
+  ])('after %s', (_, interrupt) => {
+    test('G9: closes the connection if it ends a transaction block', async () => {
+      const client = await startCommit('commit');
+      await interrupt();
+      expect(await readError(client)).toMatchObject({ severity: 'FATAL', code: '08007' });
+      await expect(client.next()).rejects.toThrow('closed');
+    });
+
+    test('G9: keeps the connection in autocommit', async () => {
+      const client = await startCommit('rollback', 'insert into t values (2)');
+      await interrupt();
+      expect(await readError(client)).toMatchObject({ severity: 'ERROR', code: '08007' });
+      await client.untilReady();
+      expect(await oneByOne(client, 'select 1')).toBe('SELECT I');
+    });
+  });
 });

@@ -26,9 +26,9 @@ test.each<[string, readonly string[], string]>([
     ["insert into post (title) select * from unnest('{a,b}'::text[]) returning id"],
     '40001',
   ],
-  ['a subquery', ['delete from post where id in (select post from note)'], '57P01'],
-  ['a trigger', ['insert into audited values (1)'], '57P01'],
-  ['lastval()', [INSERT, 'select lastval()'], '57P01'],
+  ['a subquery', ['delete from post where id in (select post from note)'], '40001'],
+  ['a trigger', ['insert into audited values (1)'], '40001'],
+  ['lastval()', [INSERT, 'select lastval()'], '40001'],
   ['an advisory lock', ['select pg_advisory_xact_lock(1)', UPDATE], 'closed'],
   ['REPEATABLE READ', ['set transaction isolation level repeatable read', UPDATE], '40001'],
 ])('%s', async (_, texts, outcome) => {

@@ -1,5 +1,6 @@
 import { frontend } from '@understudy/wire';
 import { expect, test } from 'vitest';
+import { failOverTo, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
@@ -10,6 +11,8 @@ import {
   fixture,
   killPrimaryAndFailOver,
   messageTypes,
+  n2,
+  n3,
   rowsOnNewPrimary,
   setUp,
   useFailoverFixture,
@@ -56,10 +59,48 @@ test('G9: a pipeline whose commit has not begun continues after a crash, or fail
   expect(messageTypes(await withSyncs.untilReady(4))).toBe('12CZ'.repeat(4));
   for (const client of [answered, answeredAndSynced])
     expect((await client.untilReady()).map(formatWireMessage).slice(-2)).toEqual([
-      expect.stringContaining('57P01'),
+      expect.stringContaining('40001'),
       'Z I',
     ]);
   expect(await listRows()).toEqual([1, 2, 3, 4, 5]);
+});
+
+test('G9: a transaction continues if its primary is lost between a flushed result and its Sync', async () => {
+  await waitForCatalog(await connectClient(fixture));
+  const closePortal = frontend.encodeClose({ kind: 'portal', name: '' });
+  const flush = async (i: number, statement: Buffer, lastType = 'C'): Promise<WireClient> => {
+    const client = await start(BEGIN, insert(i), extendedQuery('SAVEPOINT a'), SYNC, statement, FLUSH);
+    await client.untilReady();
+    await client.until(lastType);
+    return client;
+  };
+  const syncedEarly = await flush(1, insert(2));
+  const [hung] = await sql(fixture.primary, 'SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL');
+  const syncedLate = await flush(3, insert(4));
+  const continued = await flush(5, insert(6));
+  const failed = await flush(8, extendedQuery('SELECT 1 / 0'), 'E');
+  const differing = await flush(10, extendedQuery('SELECT clock_timestamp()'));
+  await waitForReplicaCatchUp(fixture);
+  process.kill(Number(hung!['pid']), 'SIGSTOP');
+  syncedEarly.send(closePortal, SYNC);
+  await failOverTo(fixture, n2, n3).finally(() => process.kill(Number(hung!['pid']), 'SIGCONT'));
+
+  syncedLate.send(closePortal, SYNC);
+  continued.send(insert(7), SYNC);
+  failed.send(insert(9), SYNC, extendedQuery('ROLLBACK TO a'), SYNC);
+  differing.send(SYNC);
+  expect(messageTypes(await syncedEarly.untilReady())).toBe('3Z');
+  expect(messageTypes(await syncedLate.untilReady())).toBe('3Z');
+  expect((await continued.untilReady()).map(formatWireMessage).slice(-2)).toEqual(['C INSERT 0 1\0', 'Z T']);
+  expect(messageTypes(await failed.untilReady(2))).toBe('Z12CZ');
+  expect(messageTypes(await differing.untilReady())).toBe('Z');
+  const outcomes: string[] = [];
+  for (const client of [syncedEarly, syncedLate, continued, failed, differing]) {
+    client.send(frontend.encodeQuery('COMMIT'));
+    outcomes.push(formatWireMessage((await client.untilReady())[0]!));
+  }
+  expect(outcomes).toEqual([...Array(4).fill('C COMMIT\0'), expect.stringContaining('40001')]);
+  expect(await listRows()).toEqual([1, 2, 3, 4, 5, 6, 7, 8]);
 });
 
 test.each(['replicated', 'lost'] as const)(

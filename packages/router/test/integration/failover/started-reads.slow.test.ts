@@ -83,7 +83,7 @@ test.each(REPLICAS)('G9: a transaction finishes its read and can then write if i
 test('a read fails if its replica stays out of the topology', async () => {
   const c = await startFetching(n2);
   fixture.topology.set({ ...fixture.topology.current(), replicas: [toRoutableServer(n3)] });
-  expect(formatWireMessage((await c.until('E')).at(-1)!)).toContain('57P01');
+  expect(formatWireMessage((await c.until('E')).at(-1)!)).toContain('40001');
 });
 
 test('the error for a transaction that was lost with its replica does not name the primary', async () => {

@@ -5,7 +5,7 @@ import pg from 'pg';
 import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
 
-/** One string per statement: the command tag and rows (or the error), followed by the transaction status. */
+/** One string per statement: the command tag and rows (or the error), followed by the transaction status or `closed`. */
 export type StatementResults = readonly string[];
 
 /** Connects directly to the primary, bypassing the proxy. The client is closed with the fixture. */
@@ -37,11 +37,15 @@ async function runStatement(pgClient: pg.Client, sql: string): Promise<string> {
       (message: { status: string }) => resolve(message.status),
     );
   });
+  let isFatal = false;
   const outcomes = await pgClient.query(query as pg.QueryArrayConfig).then(
     results => [results].flat().map(({ command, rows }) => `${command} ${JSON.stringify(rows)}`),
-    (error: pg.DatabaseError) => [`${error.code} ${error.message}`],
+    (error: pg.DatabaseError) => {
+      isFatal = error.severity === 'FATAL';
+      return [`${error.code} ${error.message}`];
+    },
   );
-  return `${outcomes.join('; ')} ${await ready}`;
+  return `${outcomes.join('; ')} ${isFatal ? 'closed' : await ready}`;
 }
 
 /**
