@@ -556,7 +556,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   fail(failure: RouterFailure): void {
-    void this.terminate(failure);
+    // The client would take the response to a later request for that of its COMMIT.
+    if (failure.isOutcomeUnknown) this.#closeWithError(failure);
+    else void this.terminate(failure);
   }
 
   /**
@@ -569,19 +571,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   async #endStatementsAndClose(failure: RouterFailure): Promise<void> {
-    const { context, state, client, inFlight, backends } = this.#components;
-    const close = (): void => {
-      if (this.#ended) return;
-      const held: BackendConnection[] = [];
-      this.forEachBackend(connection => held.push(connection));
-      for (const connection of held) backends.detach(connection);
-      // A client that has received part of a row would read the error as the rest of that row.
-      if (!inFlight.head?.connection.isMidRow)
-        client.add((this.#lossHandler.mayHaveCommitted ? withUnknownOutcome(failure) : failure).toErrorResponse());
-      this.#close(false);
-      for (const connection of held) if (!connection.isLost) connection.abort();
-    };
-    inFlight.interceptInterruption(close);
+    const { context, state, inFlight } = this.#components;
+    inFlight.interceptInterruption(() => this.#closeWithError(failure));
     const deadlineAtMs = performance.now() + TERMINATION_TIMEOUT_MS;
     while (!this.#ended && inFlight.head !== undefined && !this.waitsForClient) {
       const { connection } = inFlight.head;
@@ -595,7 +586,20 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       await connection.cancel(deadlineAtMs - performance.now());
       await sleep(CANCEL_INTERVAL_MS);
     }
-    close();
+    this.#closeWithError(failure);
+  }
+
+  #closeWithError(failure: RouterFailure): void {
+    if (this.#ended) return;
+    const { client, inFlight, backends } = this.#components;
+    const held: BackendConnection[] = [];
+    this.forEachBackend(connection => held.push(connection));
+    for (const connection of held) backends.detach(connection);
+    // A client that has received part of a row would read the error as the rest of that row.
+    if (!inFlight.head?.connection.isMidRow)
+      client.add((this.#lossHandler.mayHaveCommitted ? withUnknownOutcome(failure) : failure).toErrorResponse());
+    this.#close(false);
+    for (const connection of held) if (!connection.isLost) connection.abort();
   }
 
   get user(): PoolUser {

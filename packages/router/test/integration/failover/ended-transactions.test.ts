@@ -262,8 +262,11 @@ describe('a commit whose outcome is unknown', () => {
   ])('after %s', (_, interrupt) => {
     test('G9: closes the connection if it ends a transaction block', async () => {
       const client = await startCommit('commit');
+      client.send(frontend.encodeQuery('select txid_current()'));
       await interrupt();
-      expect(await readError(client)).toMatchObject({ severity: 'FATAL', code: '08007' });
+      const received = await client.until('E');
+      expect(received.map(({ type }) => type)).toEqual(['E']);
+      expect(readErrorFields(received[0]!.frame)).toMatchObject({ severity: 'FATAL', code: '08007' });
       await expect(client.next()).rejects.toThrow('closed');
     });
 
