@@ -1,6 +1,7 @@
 // Performs a failover by hand, without agents, for tests that set the router's topology themselves.
 
 import { buildServerRoleQuery, type Topology } from '@understudy/core/routing';
+import { advanceSequences } from '@understudy/postgres/instance';
 import { sql, type TestMember } from './postgres-fixture.ts';
 import { type ProxyFixture, topologyWithPrimary } from './proxy-fixture.ts';
 import { until } from './wait.ts';
@@ -80,9 +81,8 @@ export async function failOverTo(
   // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the
   // status of an in-doubt commit stays unknown.
   await until('the end of replay', async () => (await sql(next, HAS_REPLAYED_ALL)).length);
-  const promoted = next.server.promote(null, AbortSignal.timeout(60_000));
-  await next.server.advanceSequences(promoted, 60_000);
-  const { timeline, switchLsn, xidBoundary } = await promoted;
+  const { timeline, switchLsn, xidBoundary } = await next.server.promote(null, AbortSignal.timeout(60_000));
+  await advanceSequences(next.server.endpoint, { timeoutMs: 60_000, signal: new AbortController().signal });
   const slot = `slot_${other.id}`;
   await next.server.ensureSlot(slot, 60_000);
   await other.server.streamFrom(

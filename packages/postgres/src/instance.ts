@@ -26,6 +26,7 @@ export { createScramVerifier, passwordMatchesVerifier } from './instance/managed
 export { type ServerObservation } from './instance/observe.ts';
 export { findListeningPostmasterPid, findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
 export { terminateReaders } from './instance/replay-wait.ts';
+export { advanceSequences } from './instance/sequences.ts';
 export { PostgresServer } from './instance/server.ts';
 export { RECOVERY_SILENCE_TIMEOUT_MS, runSingleUser } from './instance/single-user.ts';
 export {

@@ -30,6 +30,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'router-warning': 'warn',
   'start-failed': 'warn',
   'action-failed': 'warn',
+  'sequences-not-advanced': 'warn',
   // Internal steps. `understudy events` lists them only with --verbose.
   promised: 'debug',
   following: 'debug',

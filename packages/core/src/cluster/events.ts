@@ -17,6 +17,8 @@ export const EVENT_KINDS = {
   'server-exited': 'PostgreSQL exited unexpectedly.',
   'start-failed': "PostgreSQL exited during startup. The message quotes PostgreSQL's error. The start is retried.",
   'action-failed': 'Another automatic action failed. The message names the action and the cause.',
+  'sequences-not-advanced':
+    'Sequences of a new primary may repeat the last values of the old one. The message names them and the cause.',
   'server-unresponsive': 'PostgreSQL is running, but does not answer new connections.',
   'server-failing': 'PostgreSQL answers, but its disk is full or cannot be written to.',
   'objects-restored':

@@ -504,6 +504,11 @@ describe('the winner', () => {
       senders: [{ ...primary().senders[1]!, flushLsn }],
     });
 
+  it('is not established while its sequences are being advanced', () => {
+    const local = { ...opened, awaitsSequences: true };
+    expect(kinds({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local })).toEqual([]);
+  });
+
   it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
     expect(
       kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { startupBarrier: null } }),

@@ -74,7 +74,6 @@ import {
   stopReceivingWal,
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
-import { advanceSequences } from './sequences.ts';
 import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
@@ -454,13 +453,6 @@ export class PostgresServer {
     this.#isLoginBlocked = false;
     const promotionResult = await waitForPromotion(this.#asRunningServer(), paths.dataDirectory, timeline, signal);
     return { ...promotionResult, xidBoundary: null };
-  }
-
-  /**
-   * As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out.
-   */
-  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<string | null> {
-    return await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
 
   /**

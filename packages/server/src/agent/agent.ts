@@ -219,6 +219,7 @@ export class Agent {
       systemId: () => requireSystemId(this.#storeClient.state?.systemId ?? null),
       clusterState: () => this.#storeClient.state,
       isOnlyMemberOnHost: () => isOnlyMemberOnHost(this.#storeClient.state ?? { members: {} }, options.member),
+      wake: () => this.wake(),
       onLeftCluster: deps.onLeftCluster,
     });
   }
@@ -316,6 +317,7 @@ export class Agent {
   async stop(timeoutMs: number, onWait?: () => void): Promise<void> {
     this.stopDeciding();
     await this.#executor.abort();
+    this.#localState.sequenceAdvance?.abort();
     await this.#maintenance.runBeforeShutdown();
     await this.#deps.server.stop(timeoutMs, onWait);
   }

@@ -65,6 +65,8 @@ function describeCluster(inputs: StatusInputs, facts: SummaryFacts): string {
     return `${primary} is still the primary, and commits. Without etcd there is no failover.`;
   if (topology.primary.kind === 'unconfirmed' && awaitsIndexRebuild(inputs.state, inputs.reports.get(primary)?.report))
     return `No primary: ${primary} is checking or rebuilding its indexes on text, and accepts writes after that.`;
+  if (topology.primary.kind === 'unconfirmed' && inputs.state.rule?.established === false)
+    return `No primary: ${primary} is advancing its sequences or waiting for a synchronous standby to catch up, and accepts writes after that.`;
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} is waiting for a synchronous standby to catch up, and accepts writes after that.`;
   const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;

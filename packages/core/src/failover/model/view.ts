@@ -74,6 +74,8 @@ export interface LocalAgentState {
     readonly confirmed: boolean;
     readonly recordedAtWallMs: number;
   } | null;
+  /** On an elected primary: true while the agent advances the sequences, which must precede any use by clients. */
+  readonly awaitsSequences?: boolean;
   /**
    * During a cohort change: the value of synchronous_standby_names that all walsenders have loaded, and the LSN at
    * which it took effect. The new cohort must flush up to that LSN before the change is completed in the store.

@@ -45,8 +45,8 @@ export function decideAsRunningPrimary(
 
 /**
  * Returns the next steps toward confirming the primary's earlier commits: record the primary's current LSN, wait until
- * `acks` cohort members have flushed up to that LSN, establish the term, and report this to the routers with the
- * `confirm` action. Returns null once all steps are done.
+ * `acks` cohort members have flushed up to that LSN and the sequences are advanced, establish the term, and report this
+ * to the routers with the `confirm` action. Returns null once all steps are done.
  *
  * Until the wait is over, a commit that is visible on the primary could still be lost in the next failover (figure 8 of
  * the Raft paper).
@@ -70,6 +70,7 @@ function confirmEarlierCommits(
   // protect the earlier commits meanwhile.
   if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn)
     return barrier.confirmed ? null : decideSyncStandbyChanges(view, rule, server, nowMs);
+  if (view.local.awaitsSequences) return [];
   if (!rule.established) {
     const reason = `${rule.primary} accepts writes: enough synchronous standbys have flushed the start of its timeline.`;
     return [

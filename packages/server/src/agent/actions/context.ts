@@ -40,6 +40,8 @@ export interface ActionContext {
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   /** Writes a line to the agent's log. */
   readonly log: (line: string) => void;
+  /** Makes the agent decide again at once. */
+  readonly wake: () => void;
   /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeftCluster: () => void;
 }

@@ -15,7 +15,7 @@ import {
   parseReplicaApplicationName,
 } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
-import { explainDeniedAccess, isDiskFullError, raceTimeout } from '@understudy/os';
+import { explainDeniedAccess, isDiskFullError } from '@understudy/os';
 import { withConnection } from '@understudy/postgres/client';
 import { toSynchronousStandbyNames, type Upstream } from '@understudy/postgres/config';
 import { initializeDataDirectory } from '@understudy/postgres/datadir';
@@ -29,17 +29,12 @@ import type { ActionContext } from './context.ts';
 import { describeFailedAction } from './failure-message.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { dropSlotsBeforePromotion, replaceLogicalSlots } from './replace-logical-slots.ts';
+import { SequenceAdvance } from './sequence-advance.ts';
 
 /** Timeout for short calls to a server, such as changing a setting or creating a slot. */
 const SETTINGS_TIMEOUT_MS = 3000;
 /** A server is killed if it makes no progress for this long while its walreceiver is being stopped. */
 const ISOLATE_TIMEOUT_MS = 10_000;
-const ADVANCE_SEQUENCES_TIMEOUT_MS = 300_000;
-/**
- * How long a promotion waits for the sequences to be advanced. After that the work continues in the background, and
- * routers replay no transaction that has written.
- */
-const ADVANCE_SEQUENCES_WAIT_MS = 500;
 const ADVANCE_SLOTS_TIMEOUT_MS = 1000;
 const CHECKPOINT_TIMEOUT_MS = 300_000;
 /** A failed action is retried with exponential backoff between these bounds. */
@@ -351,11 +346,14 @@ export class ActionExecutor {
    * that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the
    * standbys.
    *
-   * If the server was restarted, this method also starts `#recordRestartBoundary` in the background.
+   * If the server was restarted, this method also starts `#recordRestartBoundary` in the background. If the term is
+   * not established, the sequences may not have been advanced before a restart of the server or the agent.
    */
   #beginPrimaryConfirmation(term: number): void {
-    const { monitor, localState } = this.#context;
+    const { monitor, localState, clusterState } = this.#context;
     const observation = monitor.observation;
+    if (clusterState()?.rule?.established === false)
+      localState.sequenceAdvance ??= new SequenceAdvance(this.#context, Promise.resolve());
     if (observation?.kind === 'primary') localState.recordStartupBarrier(term, observation.flushLsn, Date.now());
     if (localState.previousPostmasterStartedAtMs !== null)
       void this.#recordRestartBoundary(localState.previousPostmasterStartedAtMs);
@@ -400,10 +398,7 @@ export class ActionExecutor {
     if (dropIfLeftOver) await dropSlotsBeforePromotion(this.#context, dropIfLeftOver);
     await promotionMarker.write(term);
     const promoted = server.promote(timeline, signal);
-    const advanced = server.advanceSequences(promoted, ADVANCE_SEQUENCES_TIMEOUT_MS).catch((error: Error) => {
-      this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`);
-      return null;
-    });
+    localState.recordPromotion(new SequenceAdvance(this.#context, promoted));
     try {
       // The slots are advanced first, because a consumer cannot use a slot while it is being advanced. A failure only
       // means that a consumer receives some changes twice.
@@ -421,7 +416,6 @@ export class ActionExecutor {
         server.setSynchronousNamesNoWait(toSynchronousStandbyNames(synchronousNames)),
       ]);
       localState.xidBoundary = xidBoundary;
-      localState.firstOpenXid = (await raceTimeout(advanced, ADVANCE_SEQUENCES_WAIT_MS)) ?? null;
     } catch (error) {
       await server.fence();
       await promotionMarker.remove();

@@ -28,6 +28,13 @@ import {
 } from '@understudy/core/failover';
 import type { ServerObservation } from '@understudy/postgres/instance';
 
+/** See `SequenceAdvance`. */
+interface SequenceAdvanceState {
+  readonly isAwaited: boolean;
+  readonly firstOpenXid: string | null;
+  abort(): void;
+}
+
 /** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0 };
 
@@ -75,6 +82,7 @@ export class LocalAgentStateTracker {
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #primaryStartedAtMs: number | null = null;
   #drainedIntentId: string | null = null;
+  #wasPromoted = false;
 
   constructor(self: MemberId, nowMs: number) {
     this.#self = self;
@@ -187,7 +195,9 @@ export class LocalAgentStateTracker {
   resetPostmasterState(): void {
     this.#startupBarrier = null;
     this.xidBoundary = null;
-    this.firstOpenXid = null;
+    this.sequenceAdvance?.abort();
+    this.sequenceAdvance = null;
+    this.#wasPromoted = false;
     this.#appliedSynchronousNames = null;
     this.#usableManagedSlotNames = null;
     this.#slots = [];
@@ -219,8 +229,19 @@ export class LocalAgentStateTracker {
    */
   xidBoundary: string | null = null;
 
-  /** See `MemberReport.firstOpenXid`. */
-  firstOpenXid: string | null = null;
+  /** The work on the sequences of the running postmaster, if it has begun. */
+  sequenceAdvance: SequenceAdvanceState | null = null;
+
+  /** Records that this agent is promoting the running postmaster, and advances its sequences right after that. */
+  recordPromotion(sequenceAdvance: SequenceAdvanceState): void {
+    this.sequenceAdvance = sequenceAdvance;
+    this.#wasPromoted = true;
+  }
+
+  /** See `MemberReport.firstOpenXid`. Work that began later cannot tell what has ended since the promotion. */
+  get firstOpenXid(): string | null {
+    return this.#wasPromoted ? (this.sequenceAdvance?.firstOpenXid ?? null) : null;
+  }
 
   /** Returns the time since the last message from the current term's primary. */
   primarySilentMs(nowMs: number): number {
@@ -306,6 +327,7 @@ export class LocalAgentStateTracker {
       startedAtMs: this.#startedAtMs,
       leaseRenewalSentAtMs: this.#leaseRenewalSentAtMs,
       startupBarrier: this.#startupBarrier,
+      awaitsSequences: this.sequenceAdvance?.isAwaited ?? false,
       appliedSynchronousNames: this.#appliedSynchronousNames,
       observed: {
         proposalAtMs: this.#proposalSeenAtMs,

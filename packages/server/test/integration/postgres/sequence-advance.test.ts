@@ -1,0 +1,161 @@
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
+import {
+  CREDENTIALS,
+  connect,
+  createSandbox,
+  type Sandbox,
+  sql,
+  startPrimary,
+  type TestMember,
+} from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
+import { SequenceAdvance } from '../../../src/agent/actions/sequence-advance.ts';
+
+let sandbox: Sandbox;
+let n1: TestMember;
+let warnings: string[];
+
+beforeAll(async () => {
+  sandbox = await createSandbox('embedded');
+  const operatorSettings = { max_prepared_transactions: '2', max_locks_per_transaction: '10', autovacuum: 'off' };
+  n1 = await sandbox.member('n1', 30, { operatorSettings });
+  await startPrimary(n1);
+});
+afterAll(() => sandbox?.close());
+beforeEach(() => sql(n1, 'CREATE DATABASE shop'));
+afterEach(() => sql(n1, 'DROP DATABASE shop WITH (FORCE)'));
+
+function start(maxWaitMs = 600_000, promotion: Promise<unknown> = Promise.resolve()): SequenceAdvance {
+  warnings = [];
+  const emit = (_kind: string, message: string): void => void warnings.push(message);
+  const ignore = (): void => undefined;
+  return new SequenceAdvance(
+    { member: 'n1', server: n1.server, emit, log: ignore, wake: ignore, now: Date.now },
+    promotion,
+    maxWaitMs,
+  );
+}
+
+const inShop = (text: string) => sql(n1, text, 'shop');
+const nextValue = async (name = 's'): Promise<number> =>
+  Number((await inShop(`SELECT pg_catalog.nextval('${name}') AS id`))[0]?.['id']);
+
+/** Blocks the work in the database `shop` until the returned function is called. */
+async function blockShop(): Promise<() => Promise<void>> {
+  const client = await connect(n1, 'postgres', CREDENTIALS.superuser, 'shop');
+  await client.query('BEGIN; LOCK pg_sequence');
+  return () => client.end();
+}
+
+test.each([
+  ['', "nextval('s')", 35],
+  ['', '1', 35],
+  ['', "setval('s', 500, false)", 534],
+  ['INCREMENT -10', "nextval('s')", -341],
+  ['CACHE 20', "nextval('s')", 81],
+  ['CACHE 1000000', "nextval('s')", 3_000_001],
+  ['CYCLE', "nextval('s')", 35],
+  ['MAXVALUE 10 CYCLE', "nextval('s')", 5],
+  ['MAXVALUE 35', "nextval('s')", 35],
+])('a sequence with "%s" after %s continues at %d', async (options, use, expected) => {
+  await inShop(`CREATE SEQUENCE s ${options}; SELECT ${use}`);
+  await start().ended;
+  expect([await nextValue(), warnings]).toEqual([expected, []]);
+});
+
+test.each([
+  ['MAXVALUE 34', "nextval('s')", 2],
+  ['MAXVALUE 34', '1', 1],
+  ['MAXVALUE 100', "setval('s', 90, false)", 91],
+  ['INCREMENT -1 MINVALUE -34', "nextval('s')", -2],
+  ['INCREMENT 1000000000000000000', '1', 1],
+])('a sequence with "%s" after %s is reported and not used up', async (options, use, expected) => {
+  await inShop(`CREATE SEQUENCE s ${options}; SELECT ${use}; CREATE SEQUENCE other`);
+  await start().ended;
+  expect([await nextValue(), await nextValue('other')]).toEqual([expected, 35]);
+  expect(warnings).toEqual([expect.stringContaining('(public.s in database shop: it has too few values left)')]);
+});
+
+test('a sequence with a CACHE above the limit is reported and not called', async () => {
+  await inShop('CREATE SEQUENCE s CACHE 1000001');
+  await start().ended;
+  expect(await inShop('SELECT is_called FROM s')).toEqual([{ is_called: false }]);
+  expect(warnings).toEqual([expect.stringContaining('public.s in database shop: its CACHE is above 1000000')]);
+});
+
+test('more sequences than the lock table holds are advanced', { tags: 'slow' }, async () => {
+  for (let batch = 0; batch < 30; batch++)
+    await inShop(Array.from({ length: 100 }, (_, i) => `CREATE SEQUENCE s${batch}_${i}`).join(';'));
+  await expect(inShop('SELECT count(pg_sequence_last_value(seqrelid)) FROM pg_sequence')).rejects.toThrow('shared');
+  await start().ended;
+  expect([await nextValue('s0_0'), await nextValue('s15_0'), await nextValue('s29_99')]).toEqual([35, 35, 35]);
+  expect(warnings).toEqual([]);
+});
+
+test("the settings and functions of a database's owner have no effect", async () => {
+  await inShop(`CREATE SEQUENCE s; CREATE FUNCTION nextval(oid) RETURNS bigint LANGUAGE sql AS 'SELECT 1::bigint';
+    ALTER DATABASE shop SET search_path = public, pg_catalog; ALTER DATABASE shop SET statement_timeout = 1;
+    ALTER DATABASE shop SET default_transaction_read_only = on; ALTER DATABASE shop CONNECTION LIMIT 0 IS_TEMPLATE true`);
+  await start().ended;
+  await sql(n1, 'ALTER DATABASE shop RESET ALL; ALTER DATABASE shop IS_TEMPLATE false');
+  expect([await nextValue(), warnings]).toEqual([35, []]);
+});
+
+test('a sequence that a prepared transaction has locked is reported, and the others are advanced', async () => {
+  await inShop('CREATE SEQUENCE s; CREATE SEQUENCE other');
+  await inShop("BEGIN; ALTER SEQUENCE s CACHE 2; PREPARE TRANSACTION 'blocker'");
+  await start().ended;
+  await inShop("ROLLBACK PREPARED 'blocker'");
+  expect(await nextValue('other')).toBe(35);
+  expect(warnings).toEqual([expect.stringContaining('public.s in database shop: another transaction has locked it')]);
+});
+
+test('a database that appears during the promotion is advanced', async () => {
+  const hasLoggedIn = "SELECT FROM pg_stat_activity WHERE datname = 'shop' AND backend_type = 'walsender'";
+  const promotion = until('the early login', async () => (await sql(n1, hasLoggedIn)).length).then(async () => {
+    await sql(n1, 'CREATE DATABASE late');
+    await sql(n1, 'CREATE SEQUENCE s', 'late');
+  });
+  await start(600_000, promotion).ended;
+  expect(await sql(n1, "SELECT nextval('s')::int AS id", 'late')).toEqual([{ id: 35 }]);
+});
+
+test('a database that is half dropped is ignored', async () => {
+  await sql(n1, "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'shop'");
+  await start().ended;
+  expect(warnings).toEqual([]);
+});
+
+test('a database that stays blocked is reported', { tags: 'slow' }, async () => {
+  const unblock = await blockShop();
+  await start().ended;
+  await unblock();
+  expect(warnings).toEqual([expect.stringMatching(/database shop: .*lock timeout/)]);
+});
+
+test('at the limit of the wait, an event says so and the work continues', async () => {
+  await inShop('CREATE SEQUENCE s');
+  const unblock = await blockShop();
+  const advance = start(1);
+  await until('clients wait no longer', () => !advance.isAwaited);
+  await unblock();
+  await advance.ended;
+  expect([await nextValue(), advance.firstOpenXid]).toEqual([35, null]);
+  expect(warnings).toEqual([expect.stringContaining('clients wait no longer')]);
+});
+
+test("the first open transaction ID hides the agent's transactions, and never another", async () => {
+  await inShop('CREATE SEQUENCE s');
+  const alone = start();
+  await alone.ended;
+  expect(await sql(n1, 'SELECT pg_current_xact_id()::text AS xid')).toEqual([{ xid: alone.firstOpenXid }]);
+
+  const unblock = await blockShop();
+  const disturbed = start();
+  await until('the work waits', async () => (await sql(n1, 'SELECT FROM pg_locks WHERE NOT granted')).length);
+  await sql(n1, 'SELECT pg_current_xact_id()');
+  expect(disturbed.isAwaited).toBe(true);
+  await unblock();
+  await disturbed.ended;
+  expect(disturbed.firstOpenXid).toBeNull();
+});
