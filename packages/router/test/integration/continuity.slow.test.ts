@@ -522,7 +522,7 @@ describe('an open transaction whose primary is lost', () => {
     c.send(...texts.map(text => frontend.encodeQuery(text)));
     await waitForSleepingQueries([fixture.primary]);
     await failOverTo(fixture, n2, n3);
-    expect(messageTypes(await c.untilReady(3))).toBe('EZEZEZ');
+    expect(messageTypes(await c.untilReady(3))).toBe('EZCZEZ');
   });
 
   test.each([

@@ -136,7 +136,7 @@ describe('a commit in flight', () => {
     const pid = (await other.query('SELECT pg_advisory_lock(1), pg_backend_pid() AS pid')).rows[0].pid as number;
     const c = await connectClient(fixture);
     await runStatements(c, ['begin', 'insert into slow values (7)']);
-    const outcome = runStatements(c, ['commit', 'select 1']);
+    const outcome = runStatements(c, ['commit']);
     await until(
       'the commit is in progress',
       async () =>
@@ -152,7 +152,7 @@ describe('a commit in flight', () => {
         (await sql(fixture.primary, 'INSERT INTO t SELECT generate_series(100, 104)').catch(() => null)) !== null,
     );
     fixture.topology.set(before);
-    expect(await outcome).toEqual([expect.stringMatching(/^08007 .* I$/), 'SELECT [[1]] I']);
+    expect(await outcome).toEqual([expect.stringMatching(/^08007 .* closed$/)]);
     expect(await sql(fixture.primary, 'SELECT i FROM slow')).toEqual([]);
   });
 

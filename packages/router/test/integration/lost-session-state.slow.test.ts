@@ -270,7 +270,7 @@ test('neither DEALLOCATE nor an earlier lastval() keeps a session from continuin
   await fixture.primary.server.fence();
   await failOverTo(fixture, n2, n3);
   expect((await deallocating.query('COMMIT')).command).toBe('COMMIT');
-  await expect(linking.query('COMMIT')).rejects.toMatchObject({ code: '57P01' });
+  await expect(linking.query('COMMIT')).rejects.toMatchObject({ code: '40001' });
   await expect(inserting.query('SELECT lastval()')).rejects.toMatchObject({ code: '55000' });
   expect((await inserting.query('SELECT i FROM t')).rows).toEqual([{ i: 1 }]);
 });

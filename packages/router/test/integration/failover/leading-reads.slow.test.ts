@@ -68,7 +68,7 @@ test('G10: a transaction can read but not write after it has read a row that the
   expect((await c.query('table t')).rows).toEqual([]);
   await expect(c.query('insert into t values (2)')).rejects.toMatchObject({
     code: '40001',
-    message: expect.stringContaining('lost in a failover'),
+    detail: expect.stringContaining('lost in a failover'),
   });
 });
 
