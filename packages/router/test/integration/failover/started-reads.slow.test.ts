@@ -94,5 +94,5 @@ test('the error for a transaction that was lost with its replica does not name t
   await c.query("select repeat('x', 1000) from generate_series(1, 20000)");
   expect(await lastRoute(c)).toMatch(/^n2/);
   await n2.server.fence();
-  await expect(c.query('table t')).rejects.toThrow('the server was lost: the open transaction is rolled back');
+  await expect(c.query('table t')).rejects.toThrow('could not continue on another server, and is rolled back');
 });
