@@ -26,7 +26,7 @@ import {
   writeLocalResponse,
 } from '../requests/local-response.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { classifyInFailedTransaction } from '../state/failed-transaction.ts';
+import { classifyInFailedTransaction, onlySetsOrReleasesSavepoints } from '../state/failed-transaction.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
@@ -216,8 +216,10 @@ export class LocalResponder {
   #respondWithoutError(request: ClientRequest, failure: RouterFailure, isUnanswered: boolean): boolean {
     const state = this.#state;
     if (state.status === 'I') return false;
+    // A client that goes on without hearing of its lost locks would have to be closed.
+    const mustReportLocks = Boolean(state.transaction?.explicitLocks) && onlySetsOrReleasesSavepoints(request);
     if (failure.isOutcomeUnknown) this.#session.fail(failure.asFatal());
-    else if (isUnanswered && state.predictInLostTransaction(request).kind === 'success') {
+    else if (isUnanswered && !mustReportLocks && state.predictInLostTransaction(request).kind === 'success') {
       state.abandonTransaction(failure);
       this.#respondAfterFailure(request);
     } else return false;

@@ -28,6 +28,9 @@ export function classifyInFailedTransaction(request: ClientRequest): FailedTrans
   return isValid && listMentionedCommands(request).every(isExitCommand) ? 'no-statement' : 'other';
 }
 
+export const onlySetsOrReleasesSavepoints = ({ statements }: ClientRequest): boolean =>
+  statements.length > 0 && statements.map(getCommand).every(each => each === 'savepoint' || each === 'release');
+
 /** The outcome of a request in a lost transaction. `status` is the transaction status afterwards. */
 export type LostTransactionOutcome =
   /** `tags` has the command tag of each statement, which is empty for an empty query. */

@@ -167,6 +167,16 @@ test('G6: a client that rolls back to a savepoint does not go on without its loc
   expect(readErrorFields((await client.until('E')).at(-1)!.frame)).toMatchObject({ severity: 'FATAL', code: '57P01' });
 });
 
+test.each(['savepoint b', 'release a'])(
+  'G6: %s reports the loss of row locks, which keeps the session open',
+  async text => {
+    const client = await begin('off');
+    await oneByOne(client, 'select from t for update');
+    expect(await loseInFlight(() => pipeline(client, text))).toBe('40001 E');
+    expect(await oneByOne(client, 'rollback to a', 'rollback')).toBe('ROLLBACK T ROLLBACK I');
+  },
+);
+
 describe('the code of a lost transaction', () => {
   const NO_EFFECT = 'select pg_cancel_backend(0)';
   const TOO_MUCH = Array<string>(1_001).fill('insert into t values (1)');
