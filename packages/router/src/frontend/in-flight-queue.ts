@@ -541,11 +541,12 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   #completeIfAnswered(entry: Entry): void {
     const { request, answered, statusAfter } = entry;
     if (answered?.bytes !== entry.bytes || statusAfter === 'I' || describeRequest(request).endsTransaction) return;
-    if (entry.willRetry || entry.isStandalone || request.isTruncated) return;
+    if (entry.willRetry || entry.isStandalone || request.isTruncated || request.kind !== 'extended') return;
     const rest = request.messages.slice(answered.messageCount, request.complete ? -1 : undefined);
     const isAllSent = request.progress.sentMessageCount === request.messages.length;
     if (!isAllSent || !rest.every(({ type }) => type === FrontendMessageType.close)) return;
-    if (request.kind !== 'extended' || request.messages.at(-1)?.type === FrontendMessageType.query) return;
+    const lastType = request.messages.at(-1)?.type;
+    if (lastType === FrontendMessageType.query || lastType === FrontendMessageType.functionCall) return;
     if (!request.complete && !this.#observer.endOpenPart()) return;
     entry.failed = answered.failed;
     for (const { nameChange } of entry.failed ? [] : rest) {

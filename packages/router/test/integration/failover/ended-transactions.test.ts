@@ -177,6 +177,20 @@ test.each(['savepoint b', 'release a'])(
   },
 );
 
+test('G10: a function call behind a flushed result fails if its connection is lost', async () => {
+  const client = await begin('off');
+  client.send(extendedQuery('insert into t values (2)'), frontend.FLUSH);
+  await client.until('C');
+  // A FunctionCall of pg_sleep(60), whose OID is 2626.
+  client.send(Buffer.from('46 00000014 00000a42 0000 0001 00000002 3630 0000'.replaceAll(' ', ''), 'hex'));
+  const sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+  await until('the call runs', async () => (await sql(fixture.primary, `SELECT ${sleeping}`)).length === 1);
+  fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, []));
+  const responses = await client.untilReady();
+  await sql(fixture.primary, `SELECT pg_terminate_backend(pid, 60000) ${sleeping}`);
+  expect(responses.map(({ type }) => type)).toEqual(['E', 'Z']);
+});
+
 describe('the code of a lost transaction', () => {
   const NO_EFFECT = 'select pg_cancel_backend(0)';
   const TOO_MUCH = Array<string>(1_001).fill('insert into t values (1)');
