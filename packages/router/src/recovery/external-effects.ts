@@ -2,7 +2,7 @@
 // rollback does not undo. The requests are classified again with the catalog of the next primary.
 
 import { performance } from 'node:perf_hooks';
-import { isReplayVerifiable, type ReferencedNames } from '@understudy/core/sql';
+import { isReplayVerifiable, mayDefineStatefulCode, type ReferencedNames } from '@understudy/core/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -55,9 +55,14 @@ export function mayHaveHadOutsideEffects(components: Components, lost: readonly 
   const { state, queue, classifier, catalog } = components;
   const unrecorded = state.transaction === null ? [] : state.transaction.unrecordedRequests;
   if (unrecorded === null) return true;
-  return [...unrecorded, ...listRequestsThatRan(components, queue.head ?? null), ...lost].some(request => {
-    reclassifyRequest(request, classifier);
-    return mayReachOutside(request) || (request.usedStaleCatalog && !catalog.hasCodeAsOf(request.arrivedAtMs, []));
+  const requests = [...unrecorded, ...listRequestsThatRan(components, queue.head ?? null), ...lost];
+  for (const request of requests) reclassifyRequest(request, classifier);
+  const definesCode = requests.some(({ statements }) => statements.some(mayDefineStatefulCode));
+  return requests.some(request => {
+    // If the primary lacks a name too, then only the transaction itself can have defined it.
+    const usesOwnObjects = !definesCode && catalog.areKnownMissing(describeRequest(request).unresolvedNames);
+    const mayLackCode = request.usedStaleCatalog && !catalog.hasCodeAsOf(request.arrivedAtMs, []);
+    return mayLackCode || mayReachOutside(request, usesOwnObjects);
   });
 }
 

@@ -4,6 +4,7 @@
 import type { LostServerRun, RouteReason } from '@understudy/core/routing';
 import {
   buildBeginStatements,
+  mayDefineStatefulCode,
   mergeTransactionModes,
   type RoutingHints,
   type StatementCacheEntry,
@@ -371,7 +372,9 @@ class Transaction {
 
   #keepIfItMayReachOutside(request: ClientRequest): void {
     const kept = this.unrecordedRequests;
-    if (kept === null || !(request.usedStaleCatalog || mayReachOutside(request))) return;
+    const isRelevant =
+      request.usedStaleCatalog || request.statements.some(mayDefineStatefulCode) || mayReachOutside(request);
+    if (kept === null || !isRelevant) return;
     const isKnown = (text: StatementCacheEntry): boolean => kept.some(each => each.executedTexts.includes(text));
     if (!request.runsUnknownSql && request.executedTexts.every(isKnown)) return;
     this.unrecordedRequests = kept.length < MAX_UNRECORDED_REQUESTS ? [...kept, withoutLargeMessages(request)] : null;

@@ -6,6 +6,7 @@ import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { getListField, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
+import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 
 /**
  * Returns the side effects of a command, given the type and fields of its parse node.
@@ -97,6 +98,7 @@ function getSideEffectsOfNamedObjects(type: string, strings: Iterable<string>, f
       facts.getRelationEffects(null, text)?.writeSideEffects ?? 'nothing',
       facts.getTypeEffects(text).sideEffects,
       facts.getOperatorEffects(text).sideEffects,
+      hasNonTransactionalEffect(text) ? 'state' : 'nothing',
       // The session may call a new function before the router has read it.
       type === 'CreateFunctionStmt' && text.includes('(') ? facts.getCodeBlockEffects(text).sideEffects : 'nothing',
     );

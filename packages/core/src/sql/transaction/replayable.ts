@@ -31,8 +31,12 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
 /**
  * Returns true if the query may do something outside its database that a rollback does not undo, so that an application
  * must not run it again unchecked. The catalog counts code that does so among the code that leaves session state.
+ *
+ * @param ignoresMissingNames True if the objects that the catalog lacks are known to have no such code.
  */
-export function mayHaveOutsideEffects({ statements, functions, sideEffects }: ParsedQuery): boolean {
+export function mayHaveOutsideEffects(query: ParsedQuery, ignoresMissingNames: boolean): boolean {
+  const { statements, functions } = query;
+  const sideEffects = ignoresMissingNames ? query.knownSideEffects : query.sideEffects;
   return (
     maxSideEffectLevel(sideEffects, 'settings') !== 'settings' ||
     statements.some(each => each.kind === 'unknown' || (each.kind === 'copy' && each.via !== 'client')) ||

@@ -35,10 +35,10 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return describeRequest(request).mayWrite && !isReplayable(request);
 }
 
-/** Returns true if the request, as it is classified now, may have effects outside the database. */
-export const mayReachOutside = (request: ClientRequest): boolean =>
+/** Returns true if `mayHaveOutsideEffects` holds for the request, as it is classified now. */
+export const mayReachOutside = (request: ClientRequest, ignoresMissingNames = false): boolean =>
   (request.runsUnknownSql && !isLargeObjectCall(request.messages)) ||
-  request.executedTexts.some(text => mayHaveOutsideEffects(text.parsed));
+  request.executedTexts.some(text => mayHaveOutsideEffects(text.parsed, ignoresMissingNames));
 
 /** Returns true if the request starts with BEGIN and leaves a transaction open. */
 export function opensTransaction(request: ClientRequest): boolean {

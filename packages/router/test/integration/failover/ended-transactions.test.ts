@@ -203,12 +203,18 @@ describe('the code of a lost transaction', () => {
     ['currval()', '40001', ["select nextval('ids')", "select currval('ids')"]],
     ['a subquery', '40001', ['insert into t select * from t']],
     ['more than the router records', '40001', [...TOO_MUCH, ...distinct(200)]],
+    ['a write to a table of its own', '40001', ['create table own (i int)', 'insert into own values (1)']],
+    [
+      'a write to a table whose default signals',
+      '57P01',
+      ['create table own (b bool default pg_cancel_backend(0))', 'insert into own default values'],
+    ],
     ['a signal', '57P01', [NO_EFFECT]],
     ['a signal before currval()', '57P01', [NO_EFFECT, "select nextval('ids')", "select currval('ids')"]],
     ['a signal after more than the router records', '57P01', [...TOO_MUCH, NO_EFFECT]],
     ['a program', '57P01', ["copy t to program 'cat >/dev/null'"]],
   ])('G9: after %s is %s', async (_, code, texts) => {
-    const client = await begin('commits');
+    const client = await begin();
     await pipeline(client, ...texts);
     await loseConnections();
     expect(await oneByOne(client, 'commit')).toBe(`${code} I`);
