@@ -41,7 +41,7 @@ const PROGRAMS = {
     large: ['test/large/main.ts', 'a large database under writes: replicas, a backup, an export, failovers, a restore'],
     ledger: [
       'test/ledger/main.ts',
-      'real drivers lose the primary before each request: what they report, and what is stored',
+      'real drivers meet faults at each request: what they report, what is stored, and whether they recover',
     ],
     links: ['test/machines/links.ts', 'one link at a time drops its packets, beside lock holders and listeners'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],

@@ -1,6 +1,6 @@
 // Runs the programs of a stack against one database address.
 
-import { type ChildProcess, spawn } from 'node:child_process';
+import { type ChildProcess, type StdioOptions, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { appendFileSync, closeSync, openSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -24,7 +24,7 @@ export function createSite(options: SiteOptions): Site {
   return {
     ...options,
     async run(command) {
-      const outcome = await waitForExit(start(options, command, 'pipe'), '', TIMEOUT_MS);
+      const outcome = await waitForExit(start(options, command, ['ignore', 'pipe', 'pipe']), '', TIMEOUT_MS);
       appendFileSync(options.logFile, outcome.stdout + outcome.stderr);
       expectSuccess(outcome);
       return outcome.stdout;
@@ -35,7 +35,7 @@ export function createSite(options: SiteOptions): Site {
 /** Starts the stack's HTTP server, runs `work`, and ends the server with all its workers. */
 export async function withServer<T>(options: SiteOptions, work: () => Promise<T>): Promise<T> {
   const log = openSync(options.logFile, 'a');
-  const server = start(options, options.stack.server(createSite(options)), log);
+  const server = start(options, options.stack.server(createSite(options)), ['ignore', log, log]);
   closeSync(log);
   await once(server, 'spawn');
   const killGroup = (): void => {
@@ -64,16 +64,17 @@ export async function withServer<T>(options: SiteOptions, work: () => Promise<T>
   }
 }
 
-function start(
+/** Starts a program in a process group of its own, with the site's directory and variables. */
+export function start(
   { stack, directory, httpPort, database }: SiteOptions,
   command: Command,
-  output: 'pipe' | number,
+  stdio: StdioOptions,
 ): ChildProcess {
   const [program, ...args] = command.argv;
   const { conda } = stack.software;
   return spawn(program, args, {
     cwd: directory,
-    stdio: ['ignore', output, output],
+    stdio,
     detached: true,
     env: {
       PATH: [...(conda === undefined ? [] : [condaBin(conda)]), systemPath()].join(delimiter),

@@ -22,6 +22,7 @@ const CONDA_ENVIRONMENTS = {
   asyncpg: 'python=3.13 asyncpg=0.31.0 aiohttp=3.14.3',
   suites: 'python=3.11 asyncpg=0.31.0 psycopg=3.3.3 pytest=8.4.2 asgiref=3.11.1 sqlparse=0.5.5 greenlet=3.5.5',
   airflow: 'python=3.13 apache-airflow-core=3.1.8 sqlalchemy=2.0.51 psycopg2=2.9.11 asyncpg=0.31.0',
+  libpqxx: 'libpqxx=7.10.5',
   gitea: 'gitea=1.25.5',
   seaweedfs: 'seaweedfs=4.18',
   nodejs: 'nodejs=22.22.3',

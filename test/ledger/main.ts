@@ -1,59 +1,83 @@
-// The ledger test: what an application saw succeed is stored once, and what it saw fail is not stored.
+// The ledger test: what an application saw succeed is stored once, what it saw fail is not stored, and it works again
+// when the fault has ended.
 //
-//     npm run check -- ledger [--only pdo,django] [--routes replay,no-replay,direct] [--against CHECKOUT] [--verbose]
+//     npm run check -- ledger [--only pdo,libraries] [--faults kill,outage] [--routes replay,no-replay,direct]
+//                             [--against CHECKOUT] [--verbose]
 //
-// The route `direct` is for comparison. Its faults are printed, and do not fail the check.
+// The route `direct` is for comparison, and cannot fail the check. verdict.ts has the rule for the other routes.
 
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { condaBin, install } from '../apps/software.ts';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
-import { type LedgerEntry, ROUTES, runLedger } from './run.ts';
-import { COMMITTED, DRIVERS, WRITERS } from './writers.ts';
+import { FAULTS } from './faults.ts';
+import { type LedgerEntry, runLedger } from './run.ts';
+import { ROUTES } from './servers.ts';
+import { findFailures, isHarmed } from './verdict.ts';
+import { COMMITTED, DRIVERS, LIBRARIES, WRITERS } from './writers.ts';
 
-const NAMES = WRITERS.map(({ name }) => name);
-
-/** Strapi does this without a router too; see findings/knex-commit-hides-its-error.sh. */
-const ignoresFailedCommit = ({ writer, request, outcome, wasRefused }: LedgerEntry): boolean =>
-  writer.name === 'strapi' && request === 'COMMIT;' && wasRefused && outcome === COMMITTED;
+const namesOf = (items: readonly { name: string }[]): string[] => items.map(({ name }) => name);
 
 const { values } = parseArgs({
   options: {
-    only: { type: 'string', default: NAMES.join() },
+    only: { type: 'string', default: namesOf(WRITERS).join() },
+    faults: { type: 'string', default: namesOf(FAULTS).join() },
     routes: { type: 'string', default: ROUTES.join() },
     against: { type: 'string' },
     verbose: { type: 'boolean', default: false },
   },
 });
 
-function select<Name extends string>(list: string, known: readonly Name[]): readonly Name[] {
-  const unknown = list.split(',').find(name => !known.some(each => each === name));
+function select<Item>(list: string, items: readonly Item[], known: readonly string[]): readonly Item[] {
+  const unknown = list.split(',').find(name => !known.includes(name));
   if (unknown !== undefined) throw new Error(`${unknown} is not one of ${known.join(', ')}`);
-  return known.filter(name => list.split(',').includes(name));
+  return items.filter((_, index) => list.split(',').includes(known[index]!));
 }
 
-const [names, routes] = [select(values.only, NAMES), select(values.routes, ROUTES)];
+function describeCase(entry: LedgerEntry): string {
+  const { route, fault, index, request, outcome, wrongRows, laterErrors } = entry;
+  const later = laterErrors.length > 0 && `${laterErrors.length} later writes failed (${laterErrors[0]!.slice(0, 80)})`;
+  const results = [JSON.stringify(outcome.slice(0, 200)), wrongRows, later].filter(Boolean);
+  return `${route}, ${fault.name} ${index} at ${request}: ${results.join(', ')}`;
+}
+
+const only = values.only.replace('drivers', namesOf(DRIVERS).join()).replace('libraries', namesOf(LIBRARIES).join());
+const writers = select(only, WRITERS, namesOf(WRITERS));
+const faults = select(values.faults, FAULTS, namesOf(FAULTS));
+const routes = select(values.routes, ROUTES, ROUTES);
 const bin = values.against && join(resolve(values.against), 'packages/server/bin/understudy.mjs');
 
 useRelaxedTimeouts();
 // Each running application has its own signal handlers.
-process.setMaxListeners(WRITERS.length + 10);
+process.setMaxListeners(WRITERS.length * ROUTES.length);
 install({ conda: 'postgresql' });
-for (const route of routes) {
-  const writers = WRITERS.filter(({ name }) => names.includes(name));
-  for (const { software } of writers) install(software);
-  const entries = await runLedger({ route, writers, bin, settings: { binDir: condaBin('postgresql') } });
-  for (const writer of writers) {
-    const own = entries.filter(entry => entry.writer === writer);
-    const errors = own.map(({ outcome }) => outcome).filter(outcome => outcome !== COMMITTED);
-    const kinds = DRIVERS.includes(writer) ? [...new Set(errors)].join(', ') : '';
-    console.log(`${route}: ${writer.describe()}: ${own.length} kills, ${errors.length} errors ${kinds}`);
-    for (const { request, outcome, fault } of own)
-      if (fault !== null || values.verbose)
-        console.log(
-          `  ${fault === null ? 'ok' : `WRONG (${fault})`} before ${request}: ${JSON.stringify(outcome.slice(0, 200))}`,
-        );
-  }
-  if (route !== 'direct' && entries.some(entry => entry.fault !== null && !ignoresFailedCommit(entry)))
-    process.exitCode = 1;
+for (const { software, build } of writers) {
+  install(software);
+  build?.();
 }
+// The routes run side by side, because they mostly wait for their clusters.
+const settings = { binDir: condaBin('postgresql') };
+const runs = await Promise.allSettled(routes.map(route => runLedger({ route, writers, faults, bin, settings })));
+const entries = runs.flatMap(run => (run.status === 'fulfilled' ? run.value : []));
+const failures = findFailures(entries);
+
+for (const writer of writers) {
+  console.log(writer.describe());
+  const own = entries.filter(entry => entry.writer === writer);
+  for (const route of routes) {
+    const outcomes = own.filter(entry => entry.route === route).map(({ outcome }) => outcome);
+    const errors = outcomes.filter(outcome => outcome !== COMMITTED);
+    const kinds = [...DRIVERS, ...LIBRARIES].includes(writer) ? [...new Set(errors)].join(', ') : '';
+    console.log(`  ${route}: ${outcomes.length} cases, ${errors.length} errors ${kinds}`);
+  }
+  for (const entry of own) {
+    const hasFailed = failures.includes(entry);
+    if (hasFailed) console.log(`    WRONG ${describeCase(entry)}`);
+    else if (isHarmed(entry)) console.log(`    also without a router: ${describeCase(entry)}`);
+    else if (values.verbose) console.log(`    ok ${describeCase(entry)}`);
+    if (hasFailed || values.verbose) console.log(`      ${entry.transcript.join(' | ')}`);
+  }
+}
+console.log(`${failures.length} of ${entries.length} cases are wrong.`);
+for (const run of runs) if (run.status === 'rejected') throw run.reason;
+if (failures.length > 0) process.exitCode = 1;

@@ -10,11 +10,12 @@ const REQUEST_TYPES = 'QPBDECF';
 const BEGIN = /begin|start transaction/i;
 const LIMITS = { streamedTypes: new Set<number>(), minStreamedBytes: 0, maxAssembledBytes: 1 << 28 };
 
+export const CLOSED = 'closed';
+
 export interface HeldRequest {
   /** The printable start of the request. */
   readonly text: string;
   release(): void;
-  wasRefused(): boolean;
 }
 
 interface Breakpoint {
@@ -23,14 +24,32 @@ interface Breakpoint {
   readonly onHeld: (request: HeldRequest) => void;
 }
 
+const toPrintable = (request: string): string =>
+  request
+    .slice(5)
+    .replace(/[^!-~]+/g, ' ')
+    .trim()
+    .slice(0, 50);
+
 export class Relay {
+  /** Each error that the server has sent, as in `FATAL 57P01`, and {@link CLOSED} for each connection that it closed. */
+  readonly errors: string[] = [];
+  /** The same, with the requests between them. */
+  readonly transcript: string[] = [];
   readonly #server: Server;
+  readonly #connections = new Map<Socket, Socket>();
+  /** While the relay is paused, the clients that have connected since. */
+  #waiting: Socket[] | null = null;
+  readonly #getTargetPort: () => number;
   #breakpoint: Breakpoint | null = null;
 
   private constructor(getTargetPort: () => number) {
-    this.#server = createServer({ noDelay: true }, client =>
-      this.#relay(client, connect({ host: '127.0.0.1', port: getTargetPort(), noDelay: true })),
-    );
+    this.#getTargetPort = getTargetPort;
+    this.#server = createServer({ noDelay: true }, client => {
+      client.on('error', () => undefined);
+      if (this.#waiting === null) this.#relay(client);
+      else this.#waiting.push(client);
+    });
   }
 
   /** The target must decline TLS. */
@@ -52,13 +71,49 @@ export class Relay {
     return new Promise(onHeld => (this.#breakpoint = { remaining: index, token, onHeld }));
   }
 
-  #relay(client: Socket, server: Socket): void {
+  /** Holds all requests and new connections until `resume`. Responses still pass. */
+  pause(): void {
+    this.#waiting = [];
+    for (const server of this.#connections.values()) server.cork();
+  }
+
+  resume(): void {
+    for (const server of this.#connections.values()) server.uncork();
+    for (const client of this.#waiting ?? []) this.#relay(client);
+    this.#waiting = null;
+  }
+
+  disconnect(): void {
+    for (const client of this.#connections.keys()) client.destroy();
+  }
+
+  /** Forgets the errors, the transcript and a request that was to be held. */
+  reset(): void {
+    this.#breakpoint = null;
+    this.errors.length = this.transcript.length = 0;
+  }
+
+  #recordError(error: string): void {
+    this.errors.push(error);
+    this.transcript.push(`<${error}>`);
+  }
+
+  #relay(client: Socket): void {
+    const server = connect({ host: '127.0.0.1', port: this.#getTargetPort(), noDelay: true });
+    this.#connections.set(client, server);
     /** Null until the login has finished. */
     let status: string | null = null;
     let isAnswered = false;
     let sentToken: string | null = null;
-    const onFrame = (type: number, chunk: Buffer, _start: number, end: number): void => {
+    const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
       isAnswered = true;
+      if (String.fromCharCode(type) === 'E')
+        this.#recordError(
+          /\0V(\w+)\0C(\w+)/
+            .exec(chunk.toString('latin1', start, end))
+            ?.slice(1)
+            .join(' ') ?? 'ERROR',
+        );
       if (String.fromCharCode(type) !== 'Z') return;
       status = String.fromCharCode(chunk[end - 1]!);
       if (status === 'I' && sentToken === this.#breakpoint?.token) this.#breakpoint = null;
@@ -68,27 +123,24 @@ export class Relay {
     server.on('data', (chunk: Buffer) => (isAnswered || chunk.length > 1) && scanner.push(chunk));
     server.on('error', () => client.destroy()).pipe(client);
 
-    client.on('error', () => undefined).on('close', () => server.end());
+    const onClosed = (): void => void (this.#connections.delete(client) && this.#recordError(CLOSED));
+    server.on('end', onClosed).on('error', onClosed);
+
+    client.on('close', () => {
+      this.#connections.delete(client);
+      server.end();
+    });
     client.on('data', (chunk: Buffer) => {
       const [breakpoint, text] = [this.#breakpoint, chunk.toString('latin1')];
       const beginsRequest = status !== null && isAnswered && REQUEST_TYPES.includes(text[0]!);
       isAnswered = false;
+      if (beginsRequest) this.transcript.push(toPrintable(text));
       if (breakpoint !== null && text.includes(breakpoint.token)) sentToken = breakpoint.token;
       const isInTransaction = status !== 'I' || BEGIN.test(text) || sentToken === breakpoint?.token;
       if (breakpoint !== null && beginsRequest && isInTransaction && breakpoint.remaining-- === 0) {
         this.#breakpoint = null;
         server.cork();
-        let wasRefused = false;
-        server.once('data', (response: Buffer) => (wasRefused = response.toString('latin1', 0, 1) === 'E'));
-        breakpoint.onHeld({
-          text: text
-            .slice(5)
-            .replace(/[^!-~]+/g, ' ')
-            .trim()
-            .slice(0, 80),
-          release: () => server.uncork(),
-          wasRefused: () => wasRefused,
-        });
+        breakpoint.onHeld({ text: toPrintable(text), release: () => server.uncork() });
       }
       server.write(chunk);
     });

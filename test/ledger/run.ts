@@ -1,170 +1,239 @@
-// Kills the primary before each request of a transaction in turn, and compares what each application was told with
-// what the next primary has stored. All applications wait at their nth request, so that one kill serves them all.
+// Interrupts the writes of applications with each fault. Compares what an application was told with what is stored,
+// and then checks that the application works again.
 
 import { randomBytes } from 'node:crypto';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { query, withAddress } from '../apps/measure.ts';
-import { primaryOf, TestCluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
 import { expectSuccess } from '../support/program.ts';
-import { isSettled } from '../support/settled.ts';
-import { Relay } from './relay.ts';
-import { COMMITTED, type Write, type Writer } from './writers.ts';
+import { until } from '../support/wait.ts';
+import type { Fault, Round } from './faults.ts';
+import { type HeldRequest, Relay } from './relay.ts';
+import { type Route, Servers } from './servers.ts';
+import { type Application, COMMITTED, type Writer } from './writers.ts';
 
-/** Through a router with default settings, through one that replays no transaction, or without a router. */
-export const ROUTES = ['replay', 'no-replay', 'direct'] as const;
-export type Route = (typeof ROUTES)[number];
+const LATER_WRITES = 20;
+const DEFAULT_HOLD_TIMEOUT_MS = 30_000;
 
 export interface LedgerOptions {
   readonly route: Route;
   readonly writers: readonly Writer[];
+  readonly faults: readonly Fault[];
   /** Further settings of understudy.yaml. */
   readonly settings?: Readonly<Record<string, unknown>>;
   /** The command of another checkout. */
   readonly bin?: string | undefined;
 }
 
-/** One transaction that has lost its primary. */
+/** One write that has met a fault. */
 export interface LedgerEntry {
+  readonly route: Route;
   readonly writer: Writer;
-  /** The request before which the primary was killed. */
+  readonly fault: Fault;
+  /** The number of the round. */
+  readonly index: number;
+  /** The request that met the fault. */
   readonly request: string;
-  /** True if the response to that request began with an error. */
-  readonly wasRefused: boolean;
-  /** See `Write`. */
+  /** See `Application`. */
   readonly outcome: string;
   /** How the stored rows contradict the outcome, or null. */
-  readonly fault: string | null;
+  readonly wrongRows: 'not stored' | 'stored in part' | 'stored twice' | 'stored despite an error' | null;
+  /** The failures among the writes that followed on the healthy cluster. */
+  readonly laterErrors: readonly string[];
+  /** See `Relay`. Both end with the outcome. */
+  readonly errors: readonly string[];
+  readonly transcript: readonly string[];
 }
 
 interface Participant {
   readonly writer: Writer;
+  readonly role: string;
+  readonly database: string;
   readonly relay: Relay;
-  readonly write: Write;
-  /** The result of `findRows` for a transaction that nothing has disturbed. */
-  readonly expectedRows: string;
+  readonly application: Application;
+  /** Returns the number of rows that contain the token. */
+  readonly countRows: (token: string) => Promise<number>;
+  /** That number for a write that nothing has disturbed. */
+  readonly expectedRows: number;
+}
+
+interface Attempt {
+  readonly participant: Participant;
+  readonly token: string;
+  readonly outcome: Promise<string>;
+  readonly held?: HeldRequest;
 }
 
 const createToken = (): string => `token${randomBytes(8).toString('hex')}`;
 
+function begin(participant: Participant, token = createToken()): Attempt {
+  return { participant, token, outcome: participant.application.write(token) };
+}
+
+/** Returns no attempt if the write has no request with this index. */
+async function hold(participant: Participant, index: number): Promise<Attempt[]> {
+  const token = createToken();
+  const holding = participant.relay.hold(index, token);
+  const attempt = begin(participant, token);
+  const held = await Promise.race([holding, attempt.outcome]);
+  if (typeof held !== 'string') return [{ ...attempt, held }];
+  participant.relay.reset();
+  if (held === COMMITTED && index > 0) return [];
+  throw new Error(`${participant.writer.name} ended before request ${index}: ${held}`);
+}
+
+/** Keeps one case from affecting the next. A stack's pool may first have to discard its closed connections. */
+async function reconnect({ writer, relay, application }: Participant): Promise<void> {
+  application.stop();
+  relay.disconnect();
+  let outcome = '';
+  const write = async (): Promise<boolean> => (outcome = await application.write(createToken())) === COMMITTED;
+  await until(`a write of ${writer.name}`, write, undefined, () => outcome);
+  relay.reset();
+}
+
 class LedgerRun {
   readonly entries: LedgerEntry[] = [];
-  readonly #cluster: TestCluster;
-  readonly #route: Route;
-  #primaryPort = 0;
+  readonly #servers: Servers;
+  readonly #faults: readonly Fault[];
 
-  constructor(cluster: TestCluster, route: Route) {
-    this.#cluster = cluster;
-    this.#route = route;
+  constructor(servers: Servers, faults: readonly Fault[]) {
+    this.#servers = servers;
+    this.#faults = faults;
   }
 
   async run(writers: readonly Writer[]): Promise<void> {
-    await this.#settle();
-    await this.#queryPrimary('postgres', "create role app login password 'app'");
+    await this.#servers.settle();
+    // Stacks grant rights to this role. Each writer logs in with a role of its own, which identifies its backends.
+    await this.#servers.query('create role app');
     await this.#startAndPlay(writers, []);
   }
 
   /** Starts the first writer, which keeps running while the others start and the rounds are played. */
   async #startAndPlay([writer, ...others]: readonly Writer[], started: readonly Participant[]): Promise<void> {
     if (writer === undefined) {
-      for (let index = 0, active = started; active.length > 0; index++) active = await this.#playRound(index, active);
+      for (const fault of this.#faults) await this.#play(fault, started);
       return;
     }
-    const { name } = writer;
-    await this.#queryPrimary('postgres', `create database "${name}" owner app`);
-    const relay = await Relay.start(() => (this.#route === 'direct' ? this.#primaryPort : this.#cluster.port));
-    const directory = join(this.#cluster.parent, name);
+    const [servers, { database }, role] = [this.#servers, writer, writer.name.replaceAll('-', '_')];
+    await servers.query(`create role ${role} login password 'app' in role app`);
+    // A commit then waits while replication is paused.
+    await servers.query(`alter role ${role} set synchronous_commit = remote_apply`);
+    if (!started.some(other => other.database === database))
+      await servers.query(`create database "${database}" owner ${role}`);
+    const relay = await Relay.start(() => servers.port);
+    const directory = join(servers.cluster.parent, role);
     mkdirSync(directory);
     const site = {
       directory,
       logFile: `${directory}.log`,
       httpPort: await freePort(),
-      database: new URL(`postgres://app:app@127.0.0.1:${relay.port}/${name}`),
-      runAsSuperuser: async (sql: string) => void (await this.#queryPrimary(name, sql)),
+      database: new URL(`postgres://${role}:app@127.0.0.1:${relay.port}/${database}`),
+      runAsSuperuser: async (sql: string) => void (await servers.query(sql, database)),
     };
-    await writer.run(site, async write => {
+    await writer.run(site, async application => {
       const token = createToken();
-      const [outcome, expectedRows] = [await write(token), await this.#findRows(writer, token)];
-      if (outcome !== COMMITTED || expectedRows === '') throw new Error(`${name} stores nothing: ${outcome}`);
-      await this.#startAndPlay(others, [...started, { writer, relay, write, expectedRows }]);
+      const outcome = await application.write(token);
+      const tables = await servers.query(
+        `select relid::regclass as name from pg_stat_user_tables where has_table_privilege('${role}', relid, 'select')`,
+        database,
+      );
+      const rows = tables.map(table => `select t::text from ${table['name']} t`).join(' union all ');
+      const countRows = async (text: string): Promise<number> =>
+        (await servers.query(`select from (${rows}) r where strpos(t, '${text}') > 0`, database)).length;
+      const expectedRows = await countRows(token);
+      if (outcome !== COMMITTED || expectedRows === 0) throw new Error(`${writer.name} stores nothing: ${outcome}`);
+      const participant = { writer, role, database, relay, application, countRows, expectedRows };
+      await this.#startAndPlay(others, [...started, participant]);
     });
   }
 
-  /** Returns the participants whose transaction had a request with this index. */
-  async #playRound(index: number, participants: readonly Participant[]): Promise<readonly Participant[]> {
-    const begin = async (participant: Participant) => {
-      const token = createToken();
-      const holding = participant.relay.hold(index, token);
-      const outcome = participant.write(token);
-      const held = await Promise.race([holding, outcome]);
-      if (typeof held !== 'string') return { participant, token, outcome, held };
-      if (held !== COMMITTED || index === 0)
-        throw new Error(`${participant.writer.name} ended before request ${index}: ${held}`);
-      return [];
+  async #play(fault: Fault, participants: readonly Participant[]): Promise<void> {
+    await this.#servers.command(
+      'config',
+      'set',
+      'proxy.holdTimeoutMs',
+      String(fault.holdTimeoutMs ?? DEFAULT_HOLD_TIMEOUT_MS),
+    );
+    // The writers with few requests have sat out the last rounds of the previous fault.
+    await Promise.all(participants.map(each => this.#revive(each)));
+    let active = await this.#playRound(fault, 0, participants);
+    if (fault.point !== 'request') return;
+    for (let index = 1; active.length > 0; index++) active = await this.#playRound(fault, index, active);
+  }
+
+  async #revive(participant: Participant): Promise<void> {
+    if ((await begin(participant).outcome) !== COMMITTED) await reconnect(participant);
+  }
+
+  /** Returns the participants that the fault has met. */
+  async #playRound(fault: Fault, index: number, writers: readonly Participant[]): Promise<readonly Participant[]> {
+    let attempts: Attempt[] = [];
+    const round: Round = {
+      servers: this.#servers,
+      writers,
+      reconnect: async () => void (await Promise.all(writers.map(reconnect))),
+      begin: () => void (attempts = writers.map(each => begin(each))),
+      async hold() {
+        attempts = (await Promise.all(writers.map(each => hold(each, index)))).flat();
+        if (attempts.length === 0) return null;
+        return {
+          release: () => attempts.forEach(({ held }) => held!.release()),
+          outcomes: Promise.all(attempts.map(({ outcome }) => outcome)),
+        };
+      },
     };
-    const attempts = (await Promise.all(participants.map(begin))).flat();
-    if (attempts.length === 0) return [];
-    await this.#cluster.killPrimary();
-    for (const { held } of attempts) held.release();
-    await this.#settle();
-    for (const { participant, token, outcome: pending, held } of attempts) {
-      const outcome = await pending;
-      const fault =
-        (await this.#findFault(participant, token, outcome)) ??
-        (outcome === COMMITTED ? null : await this.#retry(participant));
-      this.entries.push({
-        writer: participant.writer,
-        request: held.text,
-        wasRefused: held.wasRefused(),
-        outcome,
-        fault,
-      });
-    }
+    for (const { relay } of writers) relay.reset();
+    await fault.play(round);
+    await this.#servers.settle();
+    this.entries.push(...(await Promise.all(attempts.map(attempt => this.#check(fault, index, attempt)))));
     return attempts.map(({ participant }) => participant);
   }
 
-  /** After an error, the application's next transaction must succeed. Returns a fault, or null. */
-  async #retry(participant: Participant): Promise<string | null> {
-    const token = createToken();
-    const outcome = await participant.write(token);
-    return outcome === COMMITTED ? await this.#findFault(participant, token, outcome) : `the retry failed: ${outcome}`;
-  }
-
-  async #findFault({ writer, expectedRows }: Participant, token: string, outcome: string): Promise<string | null> {
-    const [rows, expected] = [await this.#findRows(writer, token), outcome === COMMITTED ? expectedRows : ''];
-    return rows === expected ? null : `the token is in [${rows}], and should be in [${expected}]`;
-  }
-
-  /** Returns the name of the table of each row that contains the token. */
-  async #findRows({ name }: Writer, token: string): Promise<string> {
-    const tables = await this.#queryPrimary(name, 'select relid::regclass as name from pg_stat_user_tables');
-    const searches = tables.map(
-      table => `select tableoid::regclass::text from ${table['name']} t where t::text ~ '${token}'`,
-    );
-    return (await this.#queryPrimary(name, `${searches.join(' union all ')} order by 1`))
-      .map(row => row['tableoid'])
-      .join();
-  }
-
-  #queryPrimary(database: string, sql: string): ReturnType<typeof query> {
-    return query(withAddress(this.#cluster.url, { port: String(this.#primaryPort), pathname: database }), sql);
-  }
-
-  async #settle(): Promise<void> {
-    this.#primaryPort = primaryOf(await this.#cluster.waitForStatus('a settled cluster', isSettled)).port;
+  async #check(fault: Fault, index: number, { participant, token, held, ...attempt }: Attempt): Promise<LedgerEntry> {
+    const { writer, relay, countRows, expectedRows } = participant;
+    const outcome = await attempt.outcome;
+    const [errors, transcript] = [[...relay.errors], [...relay.transcript]];
+    const isInDoubt = fault.point === 'commit' && !errors.some(error => /40001|57P01/.test(error));
+    const wrongRows = compareRows(await countRows(token), expectedRows, outcome, isInDoubt);
+    const laterErrors: string[] = [];
+    for (let count = 0; count < LATER_WRITES; count++) {
+      const later = begin(participant);
+      const result = await later.outcome;
+      const error = result === COMMITTED ? compareRows(await countRows(later.token), expectedRows, result) : result;
+      if (error !== null) laterErrors.push(error);
+    }
+    if (laterErrors.length > 0) await reconnect(participant);
+    const request = held?.text ?? `a ${fault.point} that waits`;
+    const { route } = this.#servers;
+    return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, errors, transcript };
   }
 }
 
-/** The writers' software must be installed. Rejects if an application fails while no primary is killed. */
-export async function runLedger({ route, writers, settings, bin }: LedgerOptions): Promise<readonly LedgerEntry[]> {
+function compareRows(rows: number, expected: number, outcome: string, isInDoubt = false): LedgerEntry['wrongRows'] {
+  if (rows > expected) return 'stored twice';
+  if (rows === 0) return outcome === COMMITTED ? 'not stored' : null;
+  if (rows < expected) return 'stored in part';
+  return outcome === COMMITTED || isInDoubt ? null : 'stored despite an error';
+}
+
+/** The writers must be installed and built. Rejects if an application fails without a fault. */
+export async function runLedger(options: LedgerOptions): Promise<readonly LedgerEntry[]> {
+  const { route, writers, settings, bin } = options;
+  const faults = options.faults.filter(({ routes }) => routes.includes(route));
+  if (faults.length === 0) return [];
   const cluster = await TestCluster.prepare();
   try {
     cluster.bin = bin ?? cluster.bin;
-    const routing = { continuity: route === 'no-replay' ? 'commits' : 'on' };
-    writeFileSync(join(cluster.parent, 'understudy.yaml'), JSON.stringify({ ...settings, routing }));
+    const own = {
+      routing: { continuity: route === 'no-replay' ? 'commits' : 'on' },
+      failover: { drainTimeoutMs: 1000, flapBlockMs: 1 },
+      postgres: { max_connections: 300 },
+    };
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), JSON.stringify({ ...settings, ...own }));
     expectSuccess(await cluster.up());
-    const run = new LedgerRun(cluster, route);
+    const run = new LedgerRun(new Servers(cluster, route), faults);
     await run.run(writers);
     return run.entries;
   } finally {

@@ -18,9 +18,10 @@ export async function spawnExternalProxy(
   flags: readonly string[],
   cwd: string,
   env: NodeJS.ProcessEnv,
+  bin: string = UNDERSTUDY_BIN,
 ): Promise<ExternalProxy> {
   const [port, httpPort] = [await freePort(), await freePort()];
-  const args = [UNDERSTUDY_BIN, 'proxy', ...flags, '--port', String(port), '--http-port', String(httpPort)];
+  const args = [bin, 'proxy', ...flags, '--port', String(port), '--http-port', String(httpPort)];
   const child = spawn(process.execPath, args, {
     cwd,
     env: { ...process.env, ...env },

@@ -43,6 +43,8 @@ const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   libfaketime: () => existsSync(LIBFAKETIME),
   pgjdbc: () => existsSync(JDBC_JAR),
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),
+  'lib/pq': () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/lib/pq')),
+  laravel: () => existsSync('/usr/share/php/Illuminate/Database/autoload.php'),
 };
 
 /** `all`: a missing requirement is an error. `none`: every requirement counts as missing. Else missing ones skip. */

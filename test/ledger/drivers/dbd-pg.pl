@@ -3,13 +3,20 @@
 use strict;
 use DBI;
 
-my $db = DBI->connect('dbi:Pg:', '', '', { AutoCommit => 0, RaiseError => 1, PrintError => 0, PrintWarn => 0 });
-my $state;
-$db->{HandleError} = sub { $state //= $DBI::state; 0 };
-print eval {
-    {
-        my @statements = map { $db->prepare("insert into $_ (token) values (?) returning id") } qw(debits credits);
-        for my $statement (@statements) { $statement->execute($_) for 'other', $ARGV[0]; }
-    }
-    $db->commit ? 'committed' : 'false';
-} // "die $state";
+$| = 1;
+my ($db, $state);
+my %options = (AutoCommit => 0, RaiseError => 1, PrintError => 0, PrintWarn => 0);
+while (my $token = <STDIN>) {
+    chomp $token;
+    undef $state;
+    my $outcome = eval {
+        $db //= DBI->connect('dbi:Pg:', '', '', { %options, HandleError => sub { $state //= $DBI::state; 0 } });
+        {
+            my @statements = map { $db->prepare("insert into $_ (token) values (?) returning id") } qw(debits credits);
+            for my $statement (@statements) { $statement->execute($_) for 'other', $token; }
+        }
+        $db->commit ? 'committed' : 'false';
+    } // "die $state";
+    undef $db unless $outcome eq 'committed' || eval { $db->rollback; $db->ping };
+    print "$outcome\n";
+}

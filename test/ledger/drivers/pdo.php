@@ -7,12 +7,22 @@ function insert(PDO $db, string $table, string $token): PDOStatement {
     return $statement;
 }
 
-try {
-    $db = new PDO('pgsql:');
+function transfer(PDO $db, string $token): bool {
     $db->beginTransaction();
-    $statements = [insert($db, 'debits', $argv[1]), insert($db, 'credits', $argv[1])];
+    $statements = [insert($db, 'debits', $token), insert($db, 'credits', $token)];
     unset($statements);
-    echo $db->commit() ? 'committed' : 'false';
-} catch (PDOException $error) {
-    echo 'PDOException ', $error->getCode() ?: '';
+    return $db->commit();
+}
+
+while ($token = trim(fgets(STDIN))) {
+    try {
+        echo transfer($db ??= new PDO('pgsql:'), $token) ? "committed\n" : "false\n";
+    } catch (PDOException $error) {
+        try {
+            if (isset($db) && $db->inTransaction()) $db->rollBack();
+        } catch (PDOException) {
+            $db = null;
+        }
+        echo 'PDOException ', $error->getCode() ?: '', "\n";
+    }
 }

@@ -2,9 +2,12 @@
 
 require 'pg'
 
-begin
-  PG.connect.transaction do |db|
-    %w[debits credits].each { |table| db.exec_params("insert into #{table} (token) values ($1) returning id", ARGV) }
+$stdout.sync = true
+db = nil
+$stdin.each_line(chomp: true) do |token|
+  db = PG.connect unless db&.status == PG::CONNECTION_OK
+  db.transaction do
+    %w[debits credits].each { |table| db.exec_params("insert into #{table} (token) values ($1) returning id", [token]) }
   end
   puts 'committed'
 rescue PG::Error => error

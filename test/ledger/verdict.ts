@@ -1,0 +1,27 @@
+// Decides which cases of the ledger test fail it.
+
+import { CLOSED } from './relay.ts';
+import type { LedgerEntry } from './run.ts';
+
+/** Strapi also ignores an error on an open connection; see findings/knex-commit-hides-its-error.sh. */
+const ignoresFailedCommit = ({ writer, request }: LedgerEntry): boolean =>
+  writer.name === 'strapi' && request === 'COMMIT;';
+
+/**
+ * Returns the cases in which an application has come to harm through a router. Harm is tolerated only if the client's
+ * connection was closed, and the same case on a direct connection did at least as much.
+ */
+export function findFailures(entries: readonly LedgerEntry[]): readonly LedgerEntry[] {
+  return entries.filter(entry => {
+    const { route, writer, fault, index, wrongRows, laterErrors } = entry;
+    if (route === 'direct' || !isHarmed(entry)) return false;
+    const direct = entries.find(
+      other => other.route === 'direct' && other.writer === writer && other.fault === fault && other.index === index,
+    );
+    if (direct === undefined || !(entry.errors.includes(CLOSED) || ignoresFailedCommit(entry))) return true;
+    return (wrongRows !== null && wrongRows !== direct.wrongRows) || laterErrors.length > direct.laterErrors.length;
+  });
+}
+
+export const isHarmed = ({ wrongRows, laterErrors }: LedgerEntry): boolean =>
+  wrongRows !== null || laterErrors.length > 0;
