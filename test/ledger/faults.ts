@@ -124,7 +124,7 @@ const proxyStop: Fault = {
       waiters = `from pg_stat_activity where pid in (${pids.join()})`;
       servers.proxyPort = null;
       // A fast shutdown ends the backends in the same way.
-      if (proxy === null) await servers.query(`select pg_terminate_backend(pid) ${waiters}`);
+      if (proxy === null) await servers.query(TERMINATE_WRITERS);
     } finally {
       await proxy?.stop();
       for (const locker of lockers) await locker.end();
@@ -134,6 +134,9 @@ const proxyStop: Fault = {
 };
 
 export const FAULTS: readonly Fault[] = [kill, switchover, outage, outageInCommit, proxyStop];
+
+const TERMINATE_WRITERS = `select pg_terminate_backend(pid) from pg_stat_activity
+  where usesysid in (select member from pg_auth_members where roleid = 'app'::regrole)`;
 
 /** Blocks each `nextval` and each update. A table lock would already block the preparation of a statement. */
 const LOCK_EVERYTHING = `begin; do $$ declare name regclass; begin

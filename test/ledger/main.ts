@@ -36,8 +36,10 @@ function select<Item>(list: string, items: readonly Item[], known: readonly stri
 
 function describeCase(entry: LedgerEntry): string {
   const { route, fault, index, request, outcome, wrongRows, laterErrors } = entry;
-  const later = laterErrors.length > 0 && `${laterErrors.length} later writes failed (${laterErrors[0]!.slice(0, 80)})`;
-  const results = [JSON.stringify(outcome.slice(0, 200)), wrongRows, later].filter(Boolean);
+  const later =
+    laterErrors.length > 0 &&
+    `${laterErrors.length} later writes failed (${JSON.stringify(laterErrors[0]!.slice(0, 80))})`;
+  const results = [JSON.stringify(outcome.slice(0, 100)), wrongRows, later].filter(Boolean);
   return `${route}, ${fault.name} ${index} at ${request}: ${results.join(', ')}`;
 }
 

@@ -32,10 +32,13 @@ const toPrintable = (request: string): string =>
     .slice(0, 50);
 
 export class Relay {
-  /** Each error that the server has sent, as in `FATAL 57P01`, and {@link CLOSED} for each connection that it closed. */
+  /** The errors (`FATAL 57P01`) and closures ({@link CLOSED}) of the connections that were used since `reset`. */
   readonly errors: string[] = [];
   /** The same, with the requests between them. */
   readonly transcript: string[] = [];
+  /** The number of other connections that the server has closed. */
+  idleClosures = 0;
+  readonly #used = new Set<Socket>();
   readonly #server: Server;
   readonly #connections = new Map<Socket, Socket>();
   /** While the relay is paused, the clients that have connected since. */
@@ -90,10 +93,15 @@ export class Relay {
   /** Forgets the errors, the transcript and a request that was to be held. */
   reset(): void {
     this.#breakpoint = null;
-    this.errors.length = this.transcript.length = 0;
+    this.errors.length = this.transcript.length = this.idleClosures = 0;
+    this.#used.clear();
   }
 
-  #recordError(error: string): void {
+  #recordError(client: Socket, error: string): void {
+    if (!this.#used.has(client)) {
+      if (error === CLOSED) this.idleClosures++;
+      return;
+    }
     this.errors.push(error);
     this.transcript.push(`<${error}>`);
   }
@@ -109,6 +117,7 @@ export class Relay {
       isAnswered = true;
       if (String.fromCharCode(type) === 'E')
         this.#recordError(
+          client,
           /\0V(\w+)\0C(\w+)/
             .exec(chunk.toString('latin1', start, end))
             ?.slice(1)
@@ -123,7 +132,7 @@ export class Relay {
     server.on('data', (chunk: Buffer) => (isAnswered || chunk.length > 1) && scanner.push(chunk));
     server.on('error', () => client.destroy()).pipe(client);
 
-    const onClosed = (): void => void (this.#connections.delete(client) && this.#recordError(CLOSED));
+    const onClosed = (): void => void (this.#connections.delete(client) && this.#recordError(client, CLOSED));
     server.on('end', onClosed).on('error', onClosed);
 
     client.on('close', () => {
@@ -134,6 +143,7 @@ export class Relay {
       const [breakpoint, text] = [this.#breakpoint, chunk.toString('latin1')];
       const beginsRequest = status !== null && isAnswered && REQUEST_TYPES.includes(text[0]!);
       isAnswered = false;
+      this.#used.add(client);
       if (beginsRequest) this.transcript.push(toPrintable(text));
       if (breakpoint !== null && text.includes(breakpoint.token)) sentToken = breakpoint.token;
       const isInTransaction = status !== 'I' || BEGIN.test(text) || sentToken === breakpoint?.token;

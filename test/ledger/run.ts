@@ -14,6 +14,8 @@ import { type Route, Servers } from './servers.ts';
 import { type Application, COMMITTED, type Writer } from './writers.ts';
 
 const LATER_WRITES = 20;
+/** More than a stack has threads, each of which may have a closed connection. */
+const WARM_UP_WRITES = 5;
 const DEFAULT_HOLD_TIMEOUT_MS = 30_000;
 
 export interface LedgerOptions {
@@ -41,7 +43,8 @@ export interface LedgerEntry {
   readonly wrongRows: 'not stored' | 'stored in part' | 'stored twice' | 'stored despite an error' | null;
   /** The failures among the writes that followed on the healthy cluster. */
   readonly laterErrors: readonly string[];
-  /** See `Relay`. Both end with the outcome. */
+  /** See `Relay`. These three end with the outcome. */
+  readonly idleClosures: number;
   readonly errors: readonly string[];
   readonly transcript: readonly string[];
 }
@@ -83,12 +86,22 @@ async function hold(participant: Participant, index: number): Promise<Attempt[]>
   throw new Error(`${participant.writer.name} ended before request ${index}: ${held}`);
 }
 
-/** Keeps one case from affecting the next. A stack's pool may first have to discard its closed connections. */
-async function reconnect({ writer, relay, application }: Participant): Promise<void> {
-  application.stop();
-  relay.disconnect();
-  let outcome = '';
-  const write = async (): Promise<boolean> => (outcome = await application.write(createToken())) === COMMITTED;
+/** Keeps one case from affecting the next. */
+async function reconnect(participant: Participant): Promise<void> {
+  participant.application.stop();
+  participant.relay.disconnect();
+  await warmUp(participant);
+}
+
+/** Writes until that succeeds several times in a row. A pool may first have to discard its closed connections. */
+async function warmUp({ writer, relay, application }: Participant): Promise<void> {
+  let [outcome, successes] = ['', 0];
+  const write = async (): Promise<boolean> => {
+    outcome = await application.write(createToken());
+    successes = outcome === COMMITTED ? successes + 1 : 0;
+    if (successes === 0) application.stop();
+    return successes === WARM_UP_WRITES;
+  };
   await until(`a write of ${writer.name}`, write, undefined, () => outcome);
   relay.reset();
 }
@@ -156,15 +169,11 @@ class LedgerRun {
       'proxy.holdTimeoutMs',
       String(fault.holdTimeoutMs ?? DEFAULT_HOLD_TIMEOUT_MS),
     );
-    // The writers with few requests have sat out the last rounds of the previous fault.
-    await Promise.all(participants.map(each => this.#revive(each)));
+    // The writers with few requests have sat out the last rounds of the previous fault, and may have lost connections.
+    await Promise.all(participants.map(warmUp));
     let active = await this.#playRound(fault, 0, participants);
     if (fault.point !== 'request') return;
     for (let index = 1; active.length > 0; index++) active = await this.#playRound(fault, index, active);
-  }
-
-  async #revive(participant: Participant): Promise<void> {
-    if ((await begin(participant).outcome) !== COMMITTED) await reconnect(participant);
   }
 
   /** Returns the participants that the fault has met. */
@@ -194,8 +203,8 @@ class LedgerRun {
   async #check(fault: Fault, index: number, { participant, token, held, ...attempt }: Attempt): Promise<LedgerEntry> {
     const { writer, relay, countRows, expectedRows } = participant;
     const outcome = await attempt.outcome;
-    const [errors, transcript] = [[...relay.errors], [...relay.transcript]];
-    const isInDoubt = fault.point === 'commit' && !errors.some(error => /40001|57P01/.test(error));
+    const wire = { errors: [...relay.errors], transcript: [...relay.transcript], idleClosures: relay.idleClosures };
+    const isInDoubt = fault.point === 'commit' && !wire.errors.some(error => /40001|57P01/.test(error));
     const wrongRows = compareRows(await countRows(token), expectedRows, outcome, isInDoubt);
     const laterErrors: string[] = [];
     for (let count = 0; count < LATER_WRITES; count++) {
@@ -207,7 +216,7 @@ class LedgerRun {
     if (laterErrors.length > 0) await reconnect(participant);
     const request = held?.text ?? `a ${fault.point} that waits`;
     const { route } = this.#servers;
-    return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, errors, transcript };
+    return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, ...wire };
   }
 }
 

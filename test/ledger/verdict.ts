@@ -19,7 +19,9 @@ export function findFailures(entries: readonly LedgerEntry[]): readonly LedgerEn
       other => other.route === 'direct' && other.writer === writer && other.fault === fault && other.index === index,
     );
     if (direct === undefined || !(entry.errors.includes(CLOSED) || ignoresFailedCommit(entry))) return true;
-    return (wrongRows !== null && wrongRows !== direct.wrongRows) || laterErrors.length > direct.laterErrors.length;
+    // An idle connection that was closed may cost one write on each route. How many a pool has depends on timing.
+    const toleratedErrors = Math.max(direct.laterErrors.length, entry.idleClosures);
+    return (wrongRows !== null && wrongRows !== direct.wrongRows) || laterErrors.length > toleratedErrors;
   });
 }
 

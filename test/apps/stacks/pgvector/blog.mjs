@@ -6,6 +6,8 @@ import { text } from 'node:stream/consumers';
 import pg from 'pg';
 
 const pool = new pg.Pool();
+// Without these listeners, a closed connection ends the process.
+pool.on('error', console.error).on('connect', client => client.on('error', console.error));
 const query = async (sql, ...values) => (await pool.query(sql, values)).rows;
 
 /** Stands in for a language model: equal titles get equal vectors. */
