@@ -8,6 +8,13 @@ const ignoresFailedCommit = ({ writer, request }: LedgerEntry): boolean =>
   writer.name === 'strapi' && request === 'COMMIT;';
 
 /**
+ * postgres.js gives any server's FATAL error to the next query; see findings/error-reaches-the-next-query.sh. A server
+ * that crashes sends none, so the direct case cannot show that.
+ */
+const getsFatalErrorLate = ({ writer, laterErrors }: LedgerEntry): boolean =>
+  writer.name === 'postgres-js' && laterErrors[0]?.includes('08007') === true;
+
+/**
  * Returns the cases in which an application has come to harm through a router. Harm is tolerated only if the client's
  * connection was closed, and the same case on a direct connection did at least as much.
  */
@@ -20,7 +27,7 @@ export function findFailures(entries: readonly LedgerEntry[]): readonly LedgerEn
     );
     if (direct === undefined || !(entry.errors.includes(CLOSED) || ignoresFailedCommit(entry))) return true;
     // An idle connection that was closed may cost one write on each route. How many a pool has depends on timing.
-    const toleratedErrors = Math.max(direct.laterErrors.length, entry.idleClosures);
+    const toleratedErrors = Math.max(direct.laterErrors.length, entry.idleClosures, Number(getsFatalErrorLate(entry)));
     return (wrongRows !== null && wrongRows !== direct.wrongRows) || laterErrors.length > toleratedErrors;
   });
 }

@@ -5,7 +5,7 @@ import pg from 'pg';
 import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
 
-/** One string per statement: the command tag and rows (or the error), followed by the transaction status or `closed`. */
+/** One string per statement: the command tag and rows (or the error), then the transaction status or `closed`. */
 export type StatementResults = readonly string[];
 
 /** Connects directly to the primary, bypassing the proxy. The client is closed with the fixture. */
