@@ -9,7 +9,11 @@ export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { copyStoppedServer } from './datadir/copy-stopped.ts';
 export { createDataDirectoryAtomically, writeIsolatedServerSettings } from './datadir/create.ts';
 export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
-export { type ImportCutoverCommand, type ImportStreamingOptions } from './datadir/import-streaming.ts';
+export {
+  describeRefusedLogin,
+  type ImportCutoverCommand,
+  type ImportStreamingOptions,
+} from './datadir/import-streaming.ts';
 export { BLOCK_BYTES, BLOCKS_PER_SEGMENT, combineBackups } from './datadir/incremental-files.ts';
 export { initializeDataDirectory, writeNewDataDirectory } from './datadir/initdb.ts';
 export {

@@ -10,7 +10,7 @@ export {
   readResumableSystemId,
   runPhysicalImport,
 } from './import/physical.ts';
-export { findLogicalCopyObstacles, findPhysicalCopyObstacles } from './import/preconditions.ts';
+export { findLogicalCopyObstacles, findLoginRefusal, findPhysicalCopyObstacles } from './import/preconditions.ts';
 export { type ImportResult } from './import/result.ts';
 export { dropImportSlots, type ImportSlot, importSlotName, listImportSlots } from './import/source-slots.ts';
 export {
@@ -21,6 +21,7 @@ export {
 } from './import/source-subscriptions.ts';
 export { listUnreadableUnloggedData } from './import/unlogged-data.ts';
 export { readUndumpedState, rehearseUpgrade } from './import/upgrade-rehearsal.ts';
+export { readWriteAccess } from './import/write-access.ts';
 export {
   inspectServerAndInstallation,
   type ServerInspection,
@@ -32,4 +33,4 @@ export {
   type UnsupportedSetting,
 } from './inspection/installation-support.ts';
 export { inspectServerContents } from './inspection/server-contents.ts';
-export { readServerWideSettings } from './inspection/server-settings.ts';
+export { readConfigLoadTime, readServerWideSettings } from './inspection/server-settings.ts';

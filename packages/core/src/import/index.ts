@@ -3,6 +3,8 @@
 export { blockingResult, type CheckResult, formatNameList } from './check-result.ts';
 export * from './copy-differences.ts';
 export * from './inherited-settings.ts';
+export * from './installation-needs.ts';
 export * from './server-comparison.ts';
 export type * from './server-contents.ts';
 export * from './source-changes.ts';
+export * from './write-access.ts';

@@ -99,15 +99,21 @@ function checkExtensionsAndLibraries(inputs: ServerComparisonInputs): readonly C
   const preloaded = listPreloadedLibraries(listRequiredSettings(source, operatorSettings)).filter(isMissing);
   return [
     ...resultIfAny(extensions, list =>
-      blockingResult(`${lack} the extension ${list}.`, `Install it, drop it on the server, or ${USE_OTHER_PROGRAMS}.`),
+      blockingResult(
+        `${lack} the extension ${list}.`,
+        `Install it on every machine, drop it on the server, or ${USE_OTHER_PROGRAMS}.`,
+      ),
     ),
     ...resultIfAny(libraries, list =>
-      blockingResult(`${lack} the library ${list}.`, `Install it, drop its functions, or ${USE_OTHER_PROGRAMS}.`),
+      blockingResult(
+        `${lack} the library ${list}.`,
+        `Install it on every machine, drop its functions, or ${USE_OTHER_PROGRAMS}.`,
+      ),
     ),
     ...resultIfAny(preloaded, list =>
       blockingResult(
         `${lack} the preloaded library ${list}.`,
-        'Install it, or set the list of preloaded libraries without it under `postgres:`.',
+        'Install it on every machine, or set the list of preloaded libraries without it under `postgres:`.',
       ),
     ),
   ];
@@ -159,7 +165,7 @@ function checkCollations({ source, installation, method }: ServerComparisonInput
     ...resultIfAny(missing, list =>
       blockingResult(
         `It uses the locale ${list}, which is missing here.`,
-        'Install it (on Debian: the package locales, or locales-all).',
+        'Install it on every machine (on Debian: the package locales, or locales-all).',
       ),
     ),
     ...resultIfAny(invalidated, list =>

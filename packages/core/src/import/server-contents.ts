@@ -59,6 +59,8 @@ export interface DatabaseContents {
 export interface ServerContents {
   /** True if the inspecting role is a superuser. Other roles cannot read custom settings, such as `app.tenant`. */
   readonly isSuperuser: boolean;
+  /** True if the server can compress values with lz4. */
+  readonly hasLz4?: boolean;
   readonly settings: ServerWideSettings;
   /** The settings made with ALTER ROLE and ALTER DATABASE. */
   readonly scopedSettings: readonly { readonly name: string; readonly value: string }[];

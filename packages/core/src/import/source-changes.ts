@@ -23,12 +23,12 @@ export function parseSchemaDump(dump: string): Definitions {
 }
 
 /**
- * Splits the output of `pg_dumpall --roles-only` by role. Omits passwords, which the cutover copies, and LOGIN and
- * CONNECTION LIMIT, which operators change to lock a role out for the cutover.
+ * Splits the output of `pg_dumpall --roles-only` by role. Omits passwords, which the cutover copies, and LOGIN,
+ * CONNECTION LIMIT and default_transaction_read_only, with which operators stop a role's writes for the cutover.
  */
 export function parseRolesDump(dump: string): Definitions {
   const ignored =
-    /^(?:\\(?:un)?restrict |--).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+|PASSWORD '[^']*')(?<=^ALTER ROLE .*)/gm;
+    /^(?:\\(?:un)?restrict |--|ALTER ROLE .* SET default_transaction_read_only TO ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+|PASSWORD '[^']*')(?<=^ALTER ROLE .*)/gm;
   const definitions = new Map<string, readonly string[]>();
   let object = 'roles';
   for (const line of dump.replaceAll(ignored, '').split('\n').filter(Boolean)) {

@@ -3,7 +3,7 @@
 // finish-import`) and the copy has caught up.
 
 import { join } from 'node:path';
-import { endOfLastRecord, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { endOfLastRecord, formatIsoTime, type Lsn, parseLsn } from '@understudy/core/cluster';
 import {
   exists,
   monotonicMs,
@@ -14,7 +14,8 @@ import {
   writeFileAtomically,
 } from '@understudy/os';
 import { type FSWatcher, rm, watch } from '@understudy/os/fs';
-import type { Connection, Endpoint } from '../client/connection.ts';
+import pg from 'pg';
+import { ADMIN_APPLICATION_NAME, type Connection, type Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
@@ -25,20 +26,23 @@ import { readControlFile } from '../formats/control-file.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 import { markWrongCopy, readWrongCopyMark } from '../instance/database-copies.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
-import { readLogSize, readLogTail } from '../instance/log-file.ts';
+import { readLogFromOffset, readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster, waitForExit } from '../instance/postmaster.ts';
 import { ensureSlot } from '../instance/slots.ts';
-import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
+import { isShutdownCheckpointLastRecord, toSourceServerFault } from '../instance/standby-source.ts';
 import { listLinkedTablespaces } from '../instance/tablespaces.ts';
+import { findMarker, type Marker, readLastRecordTime, writeMarker } from './cutover-evidence.ts';
 
 /**
  * The operator's current instruction for an import:
  *
  * - `follow`: keep streaming from the source.
  * - `switch`: cut over once the copy has caught up.
+ * - `confirmed-switch`: the same, and the operator confirms that a source which does not answer has not run since its
+ *   clean shutdown.
  * - `force-switch`: cut over even if the source is unreachable and its last writes may be missing.
  */
-export type ImportCutoverCommand = 'follow' | 'switch' | 'force-switch';
+export type ImportCutoverCommand = 'follow' | 'switch' | 'confirmed-switch' | 'force-switch';
 
 /** Callbacks that report on and control an import, physical or logical, while the copy streams from the source. */
 export interface ImportStreamingOptions {
@@ -61,9 +65,10 @@ export interface ImportStreamingOptions {
   readonly beforeCutover: () => Promise<void>;
   /**
    * Called when a requested cutover is refused because it could lose data. The copy then resumes streaming. `reason`
-   * continues a sentence that begins with the source's name, for example "does not answer, …".
+   * continues a sentence that begins with the source's name, for example "does not answer, …". With
+   * `needsConfirmation`, it names no remedy, and `confirmed-switch` would succeed.
    */
-  readonly onCutoverRefused: (reason: string) => Promise<void>;
+  readonly onCutoverRefused: (reason: string, needsConfirmation?: boolean) => Promise<void>;
   readonly signal?: AbortSignal;
 }
 
@@ -99,6 +104,13 @@ const STANDBY_SETTINGS = [
 ];
 
 const REPLICA_DOUBT = 'is a replica, and the copy cannot tell whether it has everything from its primary';
+const DIVERGED_OBSTACLE =
+  'has a history that has diverged from that of the copy, as after a failover to a replica that lacked some WAL: give up this copy with `understudy destroy` and start again';
+/** From rescanLatestTimeLine in xlogrecovery.c, and StartReplication in walsender.c. */
+const DIVERGED_PATTERN =
+  /forked off current database system timeline|is not a child of|is not in this server's history/;
+/** The WAL receiver's messages at the start and the end of a stream (walreceiver.c). */
+const STREAM_EVENT_PATTERN = /started streaming WAL|restarted WAL streaming|replication terminated by|FATAL:/g;
 const CUT_OFF_REFUSAL =
   'is a replica that does not stream from its primary, so it may lack writes: connect or promote it, or use --accept-data-loss';
 
@@ -121,6 +133,15 @@ export class ImportStandby {
   #startedAtMs = Number.NEGATIVE_INFINITY;
   /** The log before this offset has no error that still applies. */
   #logOffset = 0;
+  /** The log from this offset on has not been searched for the start or end of the stream. */
+  #unreadLogOffset: number | null = null;
+  #isStreaming = false;
+  /** The copy's position when the source last showed it. */
+  #replayedLsn: Lsn | null = null;
+  /** True from a sign of a diverged history until replay advances. */
+  #hasDiverged = false;
+  /** True if the source has answered since the copy's stream last ended, so that it may have WAL that the copy lacks. */
+  #hasRunUnfollowed = false;
   #lastStatus: StreamStatus | null = null;
   #tablespaceWatcher: FSWatcher | null = null;
 
@@ -156,16 +177,16 @@ export class ImportStandby {
         observedAtMs = monotonicMs();
       }
       if (getCommand() === 'follow') continue;
-      let outcome = await this.#catchUp('flushedLsn');
+      let outcome = await this.#catchUp();
       if (outcome.kind !== 'refused' && outcome.doubt)
         this.#options.onNote?.(`Warning: the old server ${outcome.doubt}`);
       if (outcome.kind !== 'refused' && answerDryRun?.()) continue;
       if (outcome.kind === 'caught-up') {
         await beforeCutover();
-        outcome = await this.#catchUp('insertedLsn');
+        outcome = await this.#catchUp();
       }
       if (outcome.kind !== 'refused') return { remainingSessions: outcome.remainingSessions, doubt: outcome.doubt };
-      await onCutoverRefused(outcome.reason);
+      await onCutoverRefused(outcome.reason, outcome.needsConfirmation);
     }
   }
 
@@ -223,28 +244,35 @@ export class ImportStandby {
     await markWrongCopy(this.#spec);
     const settings = [...STANDBY_SETTINGS, ...(await computeRecoverySettings(this.#spec, paths.dataDirectory))];
     if (this.#logOffset === 0) this.#logOffset = await readLogSize(paths.logFile);
+    this.#unreadLogOffset ??= this.#logOffset;
     this.#startedAtMs = monotonicMs();
     const args = settings.flatMap(setting => ['-c', setting]);
     this.#postmaster = await spawnPostmaster(provider, account, paths, args);
     void this.#postmaster.exited.then(() => (this.#postmaster = null));
   }
 
-  /** Keeps the copy's server running, and reports lag and obstacle. `status` is null if the source does not answer. */
-  async #observe(): Promise<{ readonly status: StreamStatus | null; readonly obstacle: string | null }> {
+  /** Keeps the copy's server running, and reports lag and obstacle. */
+  async #observe(): Promise<Observation> {
     const { logFile, dataDirectory } = this.#spec.paths;
-    let obstacle: string | null = null;
-    const status = await this.#query(connection => readStreamStatus(connection, this.#slotName)).catch(
-      (error: Error) => {
-        obstacle = `does not answer (${error.message}). The copy continues when it is back`;
-        return null;
-      },
+    await this.#readLog();
+    const answer = await this.#query(connection => readStreamStatus(connection, this.#slotName)).catch(
+      (error: Error) => error,
     );
+    const [status, error] = answer instanceof Error ? [null, answer] : [answer, null];
+    const isRefused = error !== null && toSourceServerFault(this.#source, error).code === 'login';
+    this.#hasRunUnfollowed ||= !this.#isStreaming && (status !== null || isRefused);
+    let obstacle =
+      error &&
+      (isRefused
+        ? describeRefusedLogin(error.message)
+        : `does not answer (${error.message}). The copy continues when it is back`);
     if (status?.hasSlot === false) await this.#renewSlot();
-    this.#lastStatus = status ?? this.#lastStatus;
+    if (status !== null) this.#recordStatus(status);
     const sharing = await this.#stopIfTablespaceIsShared();
     obstacle = sharing ?? obstacle;
     if (sharing === null && this.#postmaster === null && monotonicMs() - this.#startedAtMs > RESTART_DELAY_MS)
       await this.#start();
+    if (this.#hasDiverged) obstacle ??= DIVERGED_OBSTACLE;
     if (status?.copy) this.#logOffset = await readLogSize(logFile);
     // A copy also does not stream while it replays the WAL that it has, which may take long.
     else obstacle ??= describeStreamError(await readLogTail(logFile, this.#logOffset));
@@ -252,7 +280,28 @@ export class ImportStandby {
     if (damage !== null) obstacle = `must be copied again. The copy has crashed, and ${damage}`;
     this.#options.onObstacle(obstacle);
     this.#options.onLag(status?.copy ? Math.max(0, Number(status.flushedLsn - status.copy.replayedLsn)) : null);
-    return { status, obstacle };
+    // A server that is starting or stopping says so in an error.
+    return { status, obstacle, isRunning: status !== null || isRefused || error?.cause instanceof pg.DatabaseError };
+  }
+
+  async #readLog(): Promise<void> {
+    if (this.#unreadLogOffset === null) return;
+    const { text, endOffset } = await readLogFromOffset(this.#spec.paths.logFile, this.#unreadLogOffset);
+    this.#unreadLogOffset = endOffset;
+    for (const event of text.match(STREAM_EVENT_PATTERN) ?? []) {
+      this.#isStreaming = event.includes('started');
+      if (this.#isStreaming) this.#hasRunUnfollowed = false;
+    }
+    this.#hasDiverged ||= DIVERGED_PATTERN.test(text);
+  }
+
+  #recordStatus(status: StreamStatus): void {
+    const [before, now] = [this.#replayedLsn, status.copy?.replayedLsn ?? null];
+    // A source that was restored from a snapshot stays on its timeline, so only its position gives it away.
+    if (before !== null && !status.isReplica && status.flushedLsn < before) this.#hasDiverged = true;
+    else if (before !== null && now !== null && now > before) this.#hasDiverged = false;
+    this.#replayedLsn = now ?? before;
+    this.#lastStatus = status;
   }
 
   /**
@@ -279,69 +328,78 @@ export class ImportStandby {
       );
   }
 
-  /** Waits until the copy has the source's WAL up to its present position of the given kind. */
-  async #catchUp(position: 'flushedLsn' | 'insertedLsn'): Promise<CatchUpOutcome> {
-    let target: StreamStatus | null = null;
+  /** Waits until the copy has replayed everything that the source has by now. */
+  async #catchUp(): Promise<CatchUpOutcome> {
+    const { getCommand, signal } = this.#options;
+    let target: CatchUpTarget | null = null;
     let progress = 0n;
     let [answeredAtMs, advancedAtMs] = [monotonicMs(), monotonicMs()];
     for (; ; await sleep(POLL_MS)) {
-      this.#options.signal?.throwIfAborted();
-      const { status, obstacle } = await this.#observe();
+      signal?.throwIfAborted();
+      const { status, obstacle, isRunning } = await this.#observe();
       if (status === null) {
-        if (monotonicMs() - answeredAtMs > UNRESPONSIVE_TIMEOUT_MS) return await this.#decideWithoutSource();
-        continue;
+        if (monotonicMs() - answeredAtMs <= UNRESPONSIVE_TIMEOUT_MS) continue;
+        if (isRunning && getCommand() !== 'force-switch') return { kind: 'refused', reason: obstacle! };
+        return await this.#decideWithoutSource();
       }
       answeredAtMs = monotonicMs();
-      if (status.isCutOff && this.#options.getCommand() !== 'force-switch')
-        return { kind: 'refused', reason: CUT_OFF_REFUSAL };
+      if (status.isCutOff && getCommand() !== 'force-switch') return { kind: 'refused', reason: CUT_OFF_REFUSAL };
       // The last client may have written just before it disconnected.
-      if (target === null || (target.sessions > 0 && status.sessions === 0)) {
-        target = status;
-        // The WAL writer leaves an incomplete page unflushed until a commit follows (XLogBackgroundFlush in xlog.c).
-        if (target[position] > status.flushedLsn)
-          await succeeds(this.#query(connection => connection.query('SELECT pg_catalog.pg_current_xact_id()')));
-      }
-      if (status.copy !== null && obstacle === null) {
-        const { receivedLsn, replayedLsn } = status.copy;
-        // Replay can fail, so it must be complete too. A flushed position may lie in the middle of a record.
-        const reachedLsn = target[position] === target.insertedLsn ? replayedLsn : receivedLsn;
-        if (reachedLsn >= target[position])
-          return {
-            kind: 'caught-up',
-            remainingSessions: Math.max(target.sessions, status.sessions),
-            doubt: status.isReplica ? REPLICA_DOUBT : null,
-          };
-        if (reachedLsn > progress) [progress, advancedAtMs] = [reachedLsn, answeredAtMs];
+      if (target?.isReplica !== status.isReplica || (target.sessions > 0 && status.sessions === 0))
+        target = await this.#chooseTarget(status).catch(() => null);
+      else if (status.copy !== null) {
+        const { replayedLsn } = status.copy;
+        const { marker, sessions } = target;
+        if (marker !== null) target.lsn ??= await findMarker(this.#spec.paths.dataDirectory, marker).catch(() => null);
+        if (target.lsn === null && replayedLsn >= marker!.toLsn) return { kind: 'refused', reason: DIVERGED_OBSTACLE };
+        if (target.lsn !== null && replayedLsn >= target.lsn && obstacle === null) {
+          const doubt = status.isReplica ? REPLICA_DOUBT : null;
+          return { kind: 'caught-up', remainingSessions: Math.max(sessions, status.sessions), doubt };
+        }
+        if (replayedLsn > progress) [progress, advancedAtMs] = [replayedLsn, answeredAtMs];
       }
       if (answeredAtMs - advancedAtMs > STALL_TIMEOUT_MS)
         return { kind: 'refused', reason: obstacle ?? 'is ahead of the copy, which still replays earlier WAL: wait' };
     }
   }
 
+  async #chooseTarget({ isReplica, sessions, flushedLsn }: StreamStatus): Promise<CatchUpTarget> {
+    const marker = isReplica ? null : await this.#query(writeMarker);
+    return { isReplica, sessions, marker, lsn: isReplica ? flushedLsn : null };
+  }
+
   /**
-   * A source that shuts down cleanly first sends all its WAL, so nothing is missing if the copy's WAL ends with a
-   * shutdown checkpoint. The copy's control file names its last checkpoint only after a shutdown.
+   * A source that shuts down cleanly first sends all its WAL, so nothing from before is missing if the copy's WAL ends
+   * with a shutdown checkpoint. Only the operator can tell whether the source has run again since. The copy's control
+   * file names its last checkpoint only after a shutdown.
    */
   async #decideWithoutSource(): Promise<CatchUpOutcome> {
     const { dataDirectory } = this.#spec.paths;
+    const command = this.#options.getCommand();
     const sharing = await this.#stopIfTablespaceIsShared();
     if (sharing !== null) return { kind: 'refused', reason: sharing };
-    const gone = { kind: 'source-gone', remainingSessions: 0 } as const;
-    if (this.#options.getCommand() === 'force-switch') return { ...gone, doubt: 'does not answer' };
     if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
+    const atMs = await readLastRecordTime(dataDirectory).catch(() => null);
+    const time = atMs === null ? 'an unknown time' : formatIsoTime(atMs);
+    const gone = { kind: 'source-gone', remainingSessions: 0 } as const;
+    const unchecked = `could not be checked for writes after the copy's last record, of ${time}`;
+    if (command === 'force-switch') return { ...gone, doubt: unchecked };
     const { checkpointLsn, redoLsn } = await readControlFile(dataDirectory);
     const walEnd = await readWalEndFromFiles(dataDirectory);
-    const isComplete =
+    const endsWithShutdown =
       checkpointLsn === redoLsn &&
       walEnd !== null &&
       walEnd.lsn >= (this.#lastStatus?.flushedLsn ?? 0n) &&
       isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn) &&
       (await readWrongCopyMark(dataDirectory)) === null;
-    const reason =
-      'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good';
-    return isComplete
-      ? { ...gone, doubt: this.#lastStatus?.isReplica ? REPLICA_DOUBT : null }
-      : { kind: 'refused', reason };
+    if (!endsWithShutdown || this.#hasRunUnfollowed) {
+      const fact = endsWithShutdown ? 'It has run since' : 'That record is no clean shutdown';
+      const remedy = 'start it again, or use --accept-data-loss if it is lost for good';
+      return { kind: 'refused', reason: `does not answer, and ${unchecked}. ${fact}: ${remedy}` };
+    }
+    const reason = `does not answer, and could not be checked for writes after its clean shutdown of ${time}`;
+    if (command !== 'confirmed-switch') return { kind: 'refused', reason, needsConfirmation: true };
+    return { ...gone, doubt: this.#lastStatus?.isReplica ? REPLICA_DOUBT : reason };
   }
 
   #query<T>(use: (connection: Connection) => Promise<T>): Promise<T> {
@@ -349,11 +407,30 @@ export class ImportStandby {
   }
 }
 
+/** Returns the obstacle for a source that answers a login with this error. */
+export const describeRefusedLogin = (error: string): string =>
+  `runs, but refuses the copy's login (${error}), so it may have writes that the copy lacks: let that role log in as before`;
+
+interface Observation {
+  /** Null if the source cannot be queried. */
+  readonly status: StreamStatus | null;
+  readonly obstacle: string | null;
+  /** True if the source has answered anything, even with an error. */
+  readonly isRunning: boolean;
+}
+
+interface CatchUpTarget extends Pick<StreamStatus, 'isReplica' | 'sessions'> {
+  /** Null for a replica, which cannot write one. */
+  readonly marker: Marker | null;
+  /** The position that the copy must replay. Null until the copy's WAL has the marker. */
+  lsn: Lsn | null;
+}
+
 type CatchUpOutcome =
   | ({ readonly kind: 'caught-up' } & Cutover)
-  /** The source does not answer, but it was shut down cleanly, or the user accepts the loss. */
+  /** The source does not answer, and the operator has confirmed its clean shutdown or accepted the loss. */
   | ({ readonly kind: 'source-gone' } & Cutover)
-  | { readonly kind: 'refused'; readonly reason: string };
+  | { readonly kind: 'refused'; readonly reason: string; readonly needsConfirmation?: boolean };
 
 /** Returns the obstacle that the log of a copy that does not stream shows, or null. */
 function describeStreamError(log: string): string | null {
@@ -366,11 +443,10 @@ function describeStreamError(log: string): string | null {
 }
 
 interface StreamStatus {
-  /** The end of the last WAL record that the source has written, and has flushed. A standby has only one position. */
-  readonly insertedLsn: Lsn;
+  /** The end of the WAL that the source has flushed. */
   readonly flushedLsn: Lsn;
   /** Null if the copy is not streaming. */
-  readonly copy: { readonly receivedLsn: Lsn; readonly replayedLsn: Lsn } | null;
+  readonly copy: { readonly replayedLsn: Lsn } | null;
   readonly hasSlot: boolean;
   readonly isReplica: boolean;
   /** True if the source is a replica that does not stream. */
@@ -383,24 +459,23 @@ interface StreamStatus {
 
 async function readStreamStatus(connection: Connection, slotName: string): Promise<StreamStatus> {
   // A standby reports no received position until it has streamed, and after a restart one below the replayed position.
-  const positionSql = (kind: string): string => `CASE WHEN pg_catalog.pg_is_in_recovery()
-    THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_${kind}_lsn() END`;
+  const positionSql = `CASE WHEN pg_catalog.pg_is_in_recovery()
+    THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_flush_lsn() END`;
   const [[row] = []] = await connection.query(
     `SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
-        WHERE backend_type = 'client backend' AND application_name NOT IN ('understudy_copy', 'Patroni')) AS sessions,
-      ${positionSql('flush')} AS flushed, ${positionSql('insert')} AS inserted, r.replay_lsn, r.flush_lsn,
+        WHERE backend_type = 'client backend' AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}', 'Patroni')) AS sessions,
+      ${positionSql} AS flushed, r.replay_lsn,
       pg_catalog.pg_is_in_recovery() AS is_replica, (SELECT status FROM pg_catalog.pg_stat_wal_receiver) AS receiver,
       (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'data_directory') AS directory,
       s.slot_name IS NOT NULL AND s.wal_status IS DISTINCT FROM 'lost' AS has_slot
     FROM (SELECT) one LEFT JOIN pg_catalog.pg_replication_slots s ON s.slot_name = '${slotName}'
       LEFT JOIN pg_catalog.pg_stat_replication r ON r.pid = s.active_pid`,
   );
-  const { sessions, flushed, inserted, flush_lsn: received, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
+  const { sessions, flushed, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
   const isReplica = row?.['is_replica'] === 't';
   return {
-    insertedLsn: endOfLastRecord(parseLsn(inserted ?? '')),
     flushedLsn: endOfLastRecord(parseLsn(flushed ?? '')),
-    copy: received && replayed ? { receivedLsn: parseLsn(received), replayedLsn: parseLsn(replayed) } : null,
+    copy: replayed ? { replayedLsn: parseLsn(replayed) } : null,
     hasSlot: hasSlot === 't',
     isReplica,
     isCutOff: isReplica && row?.['receiver'] !== 'streaming',

@@ -45,6 +45,8 @@ export interface ControlFile {
     /** wal_log_hints on the server that wrote the latest WAL. */
     readonly walLogHints: boolean;
     readonly hasChecksums: boolean;
+    /** When the latest checkpoint was made, in Unix milliseconds by the primary's clock, rounded down to a second. */
+    readonly checkpointAtMs: number;
     /** The offset of nextXid within a checkpoint record (struct CheckPoint) in this version. */
     readonly nextXidOffset: number;
   } | null;
@@ -66,7 +68,13 @@ const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
 /** Field offsets relative to minRecoveryPoint. They are the same in all versions in `LAYOUTS`. */
-const OFFSETS_FROM_MIN_RECOVERY_POINT = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
+const OFFSETS_FROM_MIN_RECOVERY_POINT = {
+  checkpointTime: -32,
+  timeline: 8,
+  backupStart: 16,
+  walLogHints: 40,
+  requiredSettings: 44,
+};
 /** The maximum size of the data in pg_control, as defined in pg_control.h. The rest of the file is padding. */
 const PG_CONTROL_MAX_SAFE_SIZE = 512;
 
@@ -99,6 +107,8 @@ function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
     isWithinBackup: bytes.readBigUInt64LE(minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.backupStart) !== 0n,
     walLogHints: bytes[minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.walLogHints] === 1,
     hasChecksums: bytes.readUInt32LE(layout.checksumVersion) === 1,
+    checkpointAtMs:
+      1000 * Number(bytes.readBigInt64LE(minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.checkpointTime)),
     nextXidOffset: layout.nextXid - CHECKPOINT_OFFSET,
   };
 }

@@ -40,7 +40,8 @@ import { withLocalServer } from './local-server.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
 import type { ImportResult } from './result.ts';
 import { importSlotName } from './source-slots.ts';
-import { copyUnloggedData, type UncopiedRelation } from './unlogged-data.ts';
+import { copyUnloggedData } from './unlogged-data.ts';
+import { readWriteAccess } from './write-access.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
 const SETUP_TIMEOUT_MS = 120_000;
@@ -113,8 +114,8 @@ export interface PhysicalImportOptions {
    * of the backup.
    */
   readonly followOptions: ImportStreamingOptions | null;
-  /** The source's settings that the copy keeps. */
-  readonly inheritedSettings: PostgresSettings;
+  /** Returns the source's settings that the copy keeps. Called at the start, and again after the cutover. */
+  readonly getInheritedSettings: () => PostgresSettings;
   /** Called with a superuser's endpoint of the copy, right after the base backup. An error discards the copy. */
   readonly checkCopy: ((target: Endpoint) => Promise<void>) | null;
   readonly signal: AbortSignal;
@@ -175,9 +176,10 @@ export async function runPhysicalImport(
         await standby.stop();
       }
     }
-    const uncopiedRelations = await prepareAsMember(copy, source, signal);
+    await writeInheritedSettingsFile(account, staging, options.getInheritedSettings());
+    const prepared = await prepareAsMember(copy, source, signal);
     await installStagingDirectory(spec, signal);
-    return { remainingSessions: null, ...cutover, uncopiedRelations, detachedSubscriptions: [] };
+    return { remainingSessions: null, ...cutover, ...prepared, detachedSubscriptions: [] };
   } catch (error) {
     if (!hasFollowed) await rm(staging, { recursive: true, force: true });
     throw toCloneError(error, signal);
@@ -200,7 +202,7 @@ async function copyFiles(
   await receiveBaseBackup(copy, source, { ...options, retention, maxInterruptionMs: MAX_INTERRUPTION_MS }, directory);
   for (const name of ['postgresql.conf', 'postgresql.auto.conf', 'pg_ident.conf', 'standby.signal'])
     await writeFileAtomically(account, join(directory, name), '');
-  await writeInheritedSettingsFile(account, directory, options.inheritedSettings);
+  await writeInheritedSettingsFile(account, directory, options.getInheritedSettings());
   await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
   if (options.checkCopy !== null) await withHotStandby(copy, source, options.signal, options.checkCopy);
 }
@@ -253,12 +255,12 @@ async function withHotStandby(
   }
 }
 
-/** Completes the recovery, creates this cluster's roles, and copies unlogged data. Returns the data that is missing. */
+/** Completes the recovery, creates this cluster's roles, and copies unlogged data. */
 async function prepareAsMember(
   copy: ServerSpec,
   source: Endpoint,
   signal: AbortSignal,
-): Promise<readonly UncopiedRelation[]> {
+): Promise<Pick<ImportResult, 'uncopiedRelations' | 'writeAccess'>> {
   const { account, credentials, provider } = copy;
   const directory = copy.paths.dataDirectory;
   await writeIsolatedServerSettings(copy, directory);
@@ -276,12 +278,12 @@ async function prepareAsMember(
     signal,
   });
   return await withLocalServer(copy, recoverySettings, signal, async (target, workSignal) => {
-    const uncopied = await copyUnloggedData(source, target, workSignal);
+    const uncopiedRelations = await copyUnloggedData(source, target, workSignal);
     // Replicas may be cloned before the primary's agent has run, and their agents need the roles.
     await withConnection(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, connection =>
       ensureManagedRoles(connection, credentials),
     );
-    return uncopied;
+    return { uncopiedRelations, writeAccess: await readWriteAccess(target) };
   });
 }
 

@@ -1,5 +1,6 @@
 // The outcome of a physical or logical import of an external server (the "source").
 
+import type { WriteAccess } from '@understudy/core/import';
 import type { UncopiedRelation } from './unlogged-data.ts';
 
 export interface ImportResult {
@@ -7,6 +8,8 @@ export interface ImportResult {
   readonly remainingSessions: number | null;
   /** The reason why the cutover may have missed writes. It continues a sentence that begins with the source's name. */
   readonly doubt?: string | null;
+  /** That of the finished copy. */
+  readonly writeAccess: WriteAccess;
   readonly uncopiedRelations: readonly UncopiedRelation[];
   /** The subscriptions that cannot continue in the copy, formatted by `formatSubscriptionName`. */
   readonly detachedSubscriptions: readonly string[];

@@ -7,6 +7,11 @@ import { queryColumn } from './logical/catalog.ts';
 import { allowOwnersToLoad } from './owner-rights.ts';
 
 const DATABASES_SQL = 'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2';
+/** Only its files show whether such a database has unlogged relations. Each has an initialization fork. */
+const CLOSED_DATABASES_SQL = `SELECT datname FROM pg_database d WHERE NOT datallowconn AND EXISTS (
+  SELECT FROM (SELECT 'base' UNION ALL SELECT format('pg_tblspc/%s/%s', space, version)
+      FROM pg_ls_dir('pg_tblspc') space, pg_ls_dir('pg_tblspc/' || space) version) roots (path),
+    pg_ls_dir(path || '/' || d.oid, true, false) file WHERE file ~ '_init$')`;
 
 /** An unlogged table or sequence that is empty in the copy, although it may not be on the source. */
 export interface UncopiedRelation {
@@ -25,7 +30,10 @@ export async function copyUnloggedData(
   target: Endpoint,
   signal: AbortSignal,
 ): Promise<readonly UncopiedRelation[]> {
-  const uncopied: UncopiedRelation[] = [];
+  const uncopied: UncopiedRelation[] = (await queryColumn(target, CLOSED_DATABASES_SQL)).map(database => ({
+    name: `any in the database ${database}`,
+    reason: 'that database does not allow connections',
+  }));
   for (const database of await queryColumn(target, DATABASES_SQL)) {
     const to = { ...target, database };
     const relations = await listRelations(to, 'physical');

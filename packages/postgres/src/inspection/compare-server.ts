@@ -1,7 +1,7 @@
 // Inspects a server that is to be copied, and the installation that is to run its data.
 
 import type { PostgresSettings } from '@understudy/core/cluster';
-import type { ServerComparisonInputs } from '@understudy/core/import';
+import { listInstallationNeeds, type ServerComparisonInputs } from '@understudy/core/import';
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { probeInstallation, supportsLz4 } from './installation-support.ts';
@@ -25,5 +25,6 @@ export async function inspectServerAndInstallation(
   const { operatorSettings, usesFiles, signal } = options;
   const searchesForLz4 = usesFiles && !(await supportsLz4(options));
   const source = await inspectServerContents(endpoint, { searchesForLz4, signal });
-  return { source, operatorSettings, installation: await probeInstallation(options, source, operatorSettings) };
+  const installation = await probeInstallation(options, listInstallationNeeds(source, operatorSettings));
+  return { source, operatorSettings, installation };
 }

@@ -5,12 +5,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
-  EXTENSION_PATH_SETTINGS,
+  type InstallationNeeds,
   type InstallationSupport,
   listPreloadedLibraries,
-  listRequiredSettings,
   type ServerContents,
-  selectInheritedSettings,
   type UsedCollation,
 } from '@understudy/core/import';
 import { chownToAccount, runCommand } from '@understudy/os';
@@ -41,9 +39,6 @@ type Answer = { readonly value: string | null; readonly error?: undefined } | { 
 
 /** Line breaks are escaped, because single-user mode ends a statement at an empty line, even inside a literal. */
 const quote = (text: string): string => `E'${text.replace(/['\\]/g, '$&$&').replaceAll('\n', '\\n')}'`;
-const unique = <T>(items: readonly T[]): readonly T[] => [
-  ...new Map(items.map(item => [JSON.stringify(item), item])).values(),
-];
 
 const LIBRARY_DIRECTORY_QUESTION: Question = { query: "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'" };
 
@@ -62,30 +57,15 @@ export async function supportsLz4({ provider, account }: Installation): Promise<
   return (await validateSettings(provider, account, { default_toast_compression: 'lz4' })) === null;
 }
 
-/**
- * Returns which of the source's needs the installation meets on this machine. `operatorSettings` override the source's
- * settings. Takes about a second. Throws `initdb-failed`.
- */
+/** Returns which of the needs the installation meets on this machine. Takes about a second. Throws `initdb-failed`. */
 export async function probeInstallation(
   installation: Installation,
-  source: ServerContents,
-  operatorSettings: PostgresSettings,
+  needs: InstallationNeeds,
 ): Promise<InstallationSupport> {
-  const { databases } = source;
-  const settings = unique(listRequiredSettings(source, operatorSettings));
-  const locales = unique(databases.flatMap(database => database.libcLocales));
-  const dictionaries = unique(databases.flatMap(database => database.dictionaries));
-  const collations = unique(
-    databases.flatMap(database => database.collations.map(({ provider, locale }) => ({ provider, locale }))),
-  );
+  const { libcLocales: locales, collations, dictionaries } = needs;
   const [facts = [], localeAnswers = [], collationAnswers = [], dictionaryAnswers = []] = await askTemporaryCluster(
     installation,
-    Object.fromEntries(
-      EXTENSION_PATH_SETTINGS.flatMap(name => {
-        const value = operatorSettings[name] ?? selectInheritedSettings(source.settings)[name];
-        return value === undefined ? [] : [[name, value]];
-      }),
-    ),
+    needs.pathSettings,
     [
       [
         LIBRARY_DIRECTORY_QUESTION,
@@ -107,19 +87,11 @@ export async function probeInstallation(
     if (answer.error !== undefined) throw new PostgresError('binaries-unusable', answer.error);
     return answer.value ?? '';
   });
-  const libraries = [
-    ...databases.flatMap(database => database.libraries.map(({ path }) => path)),
-    ...listPreloadedLibraries(settings),
-  ];
   return {
     hasLz4: await supportsLz4(installation),
-    missingExtensions: unique(databases.flatMap(database => database.extensions)).filter(
-      name => !extensions.split('/').includes(name),
-    ),
-    unknownColumnOptions: unique(databases.flatMap(database => database.automaticColumnOptions)).filter(
-      name => !columnOptions.split('/').includes(name),
-    ),
-    missingLibraries: unique(libraries).filter(
+    missingExtensions: needs.extensions.filter(name => !extensions.split('/').includes(name)),
+    unknownColumnOptions: needs.columnOptions.filter(name => !columnOptions.split('/').includes(name)),
+    missingLibraries: needs.libraries.filter(
       name => !listLibraryFiles(name, libraryDirectory, libraryPath).some(existsSync),
     ),
     missingLibcLocales: locales.filter((_, i) => localeAnswers[i]!.error !== undefined),
@@ -131,7 +103,7 @@ export async function probeInstallation(
       const reason = dictionaryAnswers[i]!.error;
       return reason === undefined ? [] : { ...dictionary, reason };
     }),
-    rejectedSettings: await findRejectedSettings(installation, settings),
+    rejectedSettings: await findRejectedSettings(installation, needs.settings),
   };
 }
 

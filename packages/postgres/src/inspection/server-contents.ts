@@ -99,6 +99,7 @@ export async function inspectServerContents(
   const dataDirectory = /^(\/|127\.|localhost$|::1$)/.test(server.host) ? settings['data_directory']?.value : undefined;
   return {
     isSuperuser: facts['super'] === 'on',
+    hasLz4: facts['lz4'] === 't',
     settings,
     scopedSettings,
     databases,

@@ -45,6 +45,12 @@ export async function readServerWideSettings(endpoint: Endpoint): Promise<Server
   return Object.fromEntries(settings);
 }
 
+/** Returns a text that changes whenever the server reads its configuration files. Throws connection errors. */
+export async function readConfigLoadTime(endpoint: Endpoint): Promise<string | null | undefined> {
+  const [rows] = await queryOnce(endpoint, { timeoutMs: TIMEOUT_MS }, 'SELECT pg_catalog.pg_conf_load_time() AS at');
+  return rows?.[0]?.['at'];
+}
+
 /** Reads the files and the command line, which overrides them. Returns null if the role is not a superuser. */
 async function readConfiguredValues(connection: Connection): Promise<ReadonlyMap<string, string> | null> {
   const [role] = await connection.query("SELECT pg_catalog.current_setting('is_superuser') AS super");

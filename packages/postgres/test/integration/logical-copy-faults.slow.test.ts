@@ -95,7 +95,7 @@ async function startCopy(schema: string, { follows = true, hasCron = false } = {
   const source = { host: '127.0.0.1', port: link.port, database: 'postgres', password: CREDENTIALS.superuser };
   const ended = runLogicalImport(member.spec, source, {
     pgDumpDirectory: older.provider.binDirectory,
-    inheritedSettings: settings,
+    getInheritedSettings: () => settings,
     followOptions: follows ? followOptions : null,
     onCopySize: () => undefined,
     onNote: note => notes.push(note),

@@ -84,7 +84,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const { signal } = new AbortController();
     return await runLogicalImport(spec, source, {
       pgDumpDirectory,
-      inheritedSettings: {},
+      getInheritedSettings: () => ({}),
       followOptions,
       onCopySize: () => undefined,
       onNote: note => notes.push(note),

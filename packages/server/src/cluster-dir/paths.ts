@@ -40,6 +40,8 @@ export interface ClusterPaths {
   readonly importStatus: string;
   /** Exists while an import may have slots on its source server. Has the login for dropping them, and mode 0600. */
   readonly importSource: string;
+  /** Who could write to an import's source server when the copy began. */
+  readonly importAccess: string;
   /** Lists the roles, rights and objects in which a logical import differs from its source server. */
   readonly importDifferences: string;
   /** The lock held by a running `restore` command. */
@@ -79,6 +81,7 @@ export function clusterPaths(root: string): ClusterPaths {
     importCutoverFile: join(root, 'run', 'following'),
     importStatus: join(root, 'run', 'import-status.json'),
     importSource: join(root, 'run', 'import-source.json'),
+    importAccess: join(root, 'run', 'import-access.json'),
     importDifferences: join(root, 'import-differences.txt'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),

@@ -3,9 +3,11 @@
 
 import { randomUUID } from 'node:crypto';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import type { InstallationNeeds } from '@understudy/core/import';
 import { isConnectionUrl } from '@understudy/core/routing';
-import { isAccessible } from '@understudy/os';
+import { isAccessible, succeeds } from '@understudy/os';
 import type { ServerSpec } from '@understudy/postgres/config';
+import { probeInstallation } from '@understudy/postgres/external';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { AgentOptions } from '../agent/messages.ts';
@@ -20,7 +22,7 @@ import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { announceWaitingMember } from '../store/etcd/waiting-members.ts';
+import { announceWaitingMember, createQuestionResponder } from '../store/etcd/waiting-members.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { findResumableCopy } from './import-cleanup.ts';
@@ -56,11 +58,18 @@ export async function planBootstrap(
       kind: 'wait',
       reason: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
     };
+  const respond = createQuestionResponder(name, needs =>
+    probeInstallation(resources, needs as InstallationNeeds).catch((error: Error) => error.message),
+  );
   if (restore !== null && restore.by !== name)
     return {
       kind: 'wait',
       reason: `${restore.by} has not ${isConnectionUrl(restore.from) ? 'finished the import' : 'restored the data'} yet`,
-      onWaiting: etcd => announceWaitingMember(etcd, name, resources.provider.version.major),
+      onWaiting: etcd => {
+        // The announcement must not expire while the member prepares an answer.
+        void succeeds(respond(etcd));
+        return announceWaitingMember(etcd, name, resources.provider.version.major);
+      },
     };
   const initdb = restore === null && settings.standby.of === null;
   if (initdb && initialMembers === null)

@@ -18,8 +18,6 @@ import {
   findPhysicalCopyObstacles,
   inspectExternalServer,
   inspectServerAndInstallation,
-  inspectServerContents,
-  probeInstallation,
   type ServerInspection,
   type ServerInspectionOptions,
 } from '@understudy/postgres/external';
@@ -171,40 +169,13 @@ async function inspectWithProgress(
   }
 }
 
-/** True if the role could not see everything on the source, so that `checkPhysicalCopy` is needed. */
-export function isPartlyUnchecked({ inspection: { source } }: ImportPlan): boolean {
-  return !source.isSuperuser || source.databases.some(({ connectionError }) => connectionError !== null);
-}
-
-/**
- * Repeats the comparison on a physical copy. `copy` is a superuser's endpoint. Returns the additional findings.
- * Throws `clone-unverified` if the copy is unusable here.
- */
-export async function checkPhysicalCopy(
-  spec: ServerSpec,
-  copy: Endpoint,
-  { inspection, findings }: ImportPlan,
-): Promise<readonly CheckResult[]> {
-  const { source: seen, operatorSettings } = inspection;
-  const isUnseen = (name: string): boolean =>
-    seen.databases.some(database => database.name === name && database.connectionError !== null);
-  const { databases, md5Roles } = await inspectServerContents(copy, { searchesForLz4: false });
-  const source = { ...seen, md5Roles, databases: databases.filter(({ name }) => isUnseen(name)) };
-  const installation =
-    source.databases.length === 0 ? inspection.installation : await probeInstallation(spec, source, operatorSettings);
-  const results = compareServerWithInstallation({ source, installation, operatorSettings, method: 'physical-copy' });
-  const obstacles = describeObstacles(results);
-  if (obstacles !== null) throw new PostgresError('clone-unverified', obstacles);
-  return results.filter(({ message }) => !findings.some(earlier => earlier.message === message));
-}
-
 /** Formats a finding as sentences without the final period. */
 export function formatFinding({ level, message, action }: CheckResult): string {
   const text = action === null ? message : `${message} ${action}`;
   return `${level === 'warn' ? 'Warning: ' : ''}${text.replace(/\.$/, '')}`;
 }
 
-function describeObstacles(findings: readonly CheckResult[]): string | null {
+export function describeObstacles(findings: readonly CheckResult[]): string | null {
   const obstacles = findings.filter(isObstacle);
   return obstacles.length === 0 ? null : obstacles.map(formatFinding).join('. ');
 }

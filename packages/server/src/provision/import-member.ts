@@ -3,6 +3,7 @@
 
 import { dirname } from 'node:path';
 import { formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import type { InstallationNeeds, InstallationSupport } from '@understudy/core/import';
 import { sleep } from '@understudy/os';
 import type { ServerSpec } from '@understudy/postgres/config';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
@@ -11,7 +12,7 @@ import { createImportStatus, readImportStatus, writeImportStatus } from '../clus
 import { describeTakenPort } from '../cluster-dir/ports.ts';
 import { readReferencedFile } from '../settings/file.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { announceWaitingMember } from '../store/etcd/waiting-members.ts';
+import { announceWaitingMember, askWaitingMembers } from '../store/etcd/waiting-members.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 import { inspectImportSource, planImport } from './import-checks.ts';
 import { findResumableCopy } from './import-cleanup.ts';
@@ -62,9 +63,13 @@ export async function importIntoMember(
     const addresses = plan.logicalCopy
       ? []
       : ['127.0.0.1', settings.host].map(host => ({ host, port: settings.memberPort }));
-    const findStartObstacle = async (): Promise<string | null> =>
-      (await describeTakenPort(addresses)) ?? (await findMissingMember(config, spec.provider.version.major));
-    await importExternalServer(spec, server, plan, { ...context, followsSource, findStartObstacle });
+    const { major } = spec.provider.version;
+    await importExternalServer(spec, server, plan, {
+      ...context,
+      followsSource,
+      findStartObstacle: () => requireMembers(config, major).then(() => describeTakenPort(addresses)),
+      probeOtherMembers: needs => probeOtherMembers(config, major, needs, signal),
+    });
   };
   removeImportCutoverFiles(paths);
   if (readImportStatus(paths) === null) writeImportStatus(paths, createImportStatus(url));
@@ -82,15 +87,35 @@ export async function importIntoMember(
   }
 }
 
-/** Returns the reason why the cluster could not be created now, or null. */
-async function findMissingMember(config: ServiceSettings, major: number): Promise<string | null> {
+/** Returns the names of all members. Throws an Error with the reason if the cluster could not be created now. */
+async function requireMembers(config: ServiceSettings, major: number): Promise<readonly string[]> {
   const options = await etcdOptionsWithCurrentCertificates(config);
   const members = await announceWaitingMember(options, config.name, major).catch((error: Error) => error);
-  if (members instanceof Error) return `etcd takes no writes (${members.message})`;
-  if (members === null) return 'etcd already has a cluster, which a member without `restore` in its file has created';
-  const expected = config.settings.initialMembers ?? 1;
-  if (members.size < expected)
-    return `only ${[...members.keys()].join(', ')} of ${expected} members can start. See the logs of the others`;
+  if (members instanceof Error) throw new Error(`etcd takes no writes (${members.message})`);
+  if (members === null)
+    throw new Error('etcd already has a cluster, which a member without `restore` in its file has created');
+  const [names, expected] = [[...members.keys()], config.settings.initialMembers ?? 1];
+  if (names.length < expected)
+    throw new Error(`only ${names.join(', ')} of ${expected} members can start. See the logs of the others`);
   const different = [...members].find(([, version]) => version !== major);
-  return different ? `${different[0]} has PostgreSQL ${different[1]}, and ${config.name} has ${major}` : null;
+  if (different) throw new Error(`${different[0]} has PostgreSQL ${different[1]}, and ${config.name} has ${major}`);
+  return names;
+}
+
+/** Implements `ProbeOtherMembers`. A member that fails answers with the text of its error. */
+async function probeOtherMembers(
+  config: ServiceSettings,
+  major: number,
+  needs: InstallationNeeds,
+  signal: AbortSignal,
+): Promise<ReadonlyMap<string, InstallationSupport>> {
+  const names = (await requireMembers(config, major)).filter(name => name !== config.name);
+  const answers = await askWaitingMembers(await etcdOptionsWithCurrentCertificates(config), names, needs, signal);
+  return new Map(
+    names.map(name => {
+      const answer = answers.get(name) ?? 'it does not answer';
+      if (typeof answer === 'string') throw new Error(`the installation of ${name} could not be checked (${answer})`);
+      return [name, answer as InstallationSupport];
+    }),
+  );
 }

@@ -3,20 +3,20 @@
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/import';
-import { monotonicMs, sleep } from '@understudy/os';
+import { type CopyDifference, formatNameList, listWriteBarriers, type WriteAccess } from '@understudy/core/import';
+import { monotonicMs, readIfExists, sleep, succeeds } from '@understudy/os';
 import { appendFile, rm } from '@understudy/os/fs';
-import { DEFAULT_SUPERUSER, type Endpoint } from '@understudy/postgres/client';
+import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
-import type { CloneProgress, ImportCutoverCommand, ImportStreamingOptions } from '@understudy/postgres/datadir';
+import type { CloneProgress, ImportStreamingOptions } from '@understudy/postgres/datadir';
 import {
   formatSubscriptionName,
   type ImportResult,
   importSlotName,
   listImportSlots,
   listSubscriptions,
-  listUnreadableUnloggedData,
   readResumableSystemId,
+  readWriteAccess,
   runLogicalImport,
   runPhysicalImport,
   type SourceSubscription,
@@ -24,7 +24,7 @@ import {
 } from '@understudy/postgres/external';
 import { readControlFile } from '@understudy/postgres/formats';
 import {
-  isImportCutoverDryRun,
+  type ImportCutoverRequest,
   readImportCutoverRequest,
   removeImportCutoverFiles,
   writeImportCutoverFile,
@@ -37,15 +37,10 @@ import {
 } from '../cluster-dir/import-status.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
-import {
-  checkPhysicalCopy,
-  formatFinding,
-  type ImportPlan,
-  type ImportSource,
-  isPartlyUnchecked,
-  withImportErrors,
-} from './import-checks.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
+import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';
 
 const MAX_PRINTED_DIFFERENCES = 50;
 const MAX_KEPT_NOTES = 200;
@@ -57,6 +52,8 @@ export interface ImportContext {
   readonly paths: ClusterPaths;
   /** Returns the reason why the cluster could not start now, or null. It is called for each cutover and dry run. */
   readonly findStartObstacle?: () => Promise<string | null>;
+  /** Absent if all members use this machine's installation. */
+  readonly probeOtherMembers?: ProbeOtherMembers;
   readonly signal?: AbortSignal;
 }
 
@@ -139,24 +136,37 @@ export async function importExternalServer(
         `These subscriptions were disabled on ${displayAddress} for the cutover, and could not be enabled again: ${formatSubscriptionNames(handover.disabled)}`,
       );
   };
+  const inspector = new SourceInspector({
+    spec,
+    server,
+    plan,
+    probeOtherMembers: context.probeOtherMembers,
+    onNote,
+    signal,
+  });
   /** The copy sees a request only after the checks of `checkRequest`. */
-  let command: ImportCutoverCommand | 'checking' = 'follow';
-  const answer = (refusal: string): void => {
-    writeImportCutoverFile(paths, displayAddress, refusal);
-    command = 'follow';
+  let accepted: ImportCutoverRequest | 'checking' | null = null;
+  const isDryRun = (): boolean => accepted !== 'checking' && accepted?.isDryRun === true;
+  const answer = (why: string, needsConfirmation = false): void => {
+    writeImportCutoverFile(paths, { server: displayAddress, why, needsConfirmation });
+    accepted = null;
   };
-  const checkRequest = async (request: ImportCutoverCommand): Promise<void> => {
-    command = 'checking';
-    const obstacle = await context.findStartObstacle?.().catch((error: Error) => error.message);
-    if (obstacle) return answer(`cannot be taken over yet, because ${obstacle}`);
-    const unreadable = !logicalCopy && isImportCutoverDryRun(paths) ? await listUnreadableUnloggedData(endpoint) : [];
-    if (unreadable.length > 0)
-      onNote(`Warning: the role cannot read this unlogged data, so it will be EMPTY: ${formatNameList(unreadable)}`);
-    command = request;
+  const findRefusal = async (request: ImportCutoverRequest): Promise<string | null> => {
+    const obstacle = await context.findStartObstacle?.();
+    return obstacle ? `cannot be taken over yet, because ${obstacle}` : await inspector.check(request);
+  };
+  const checkRequest = async (request: ImportCutoverRequest): Promise<void> => {
+    accepted = 'checking';
+    const refusal = await findRefusal(request).catch(
+      (error: Error) => `cannot be taken over yet, because ${error.message}`,
+    );
+    if (refusal === null) accepted = request;
+    else answer(refusal);
   };
   const followOptions: ImportStreamingOptions = {
     onBegin: () => {
       answer('');
+      inspector.prepareForCutover();
       const message = `${displayAddress} is copied. When no application writes there any more, run \`understudy cluster finish-import\``;
       reporter.enter('following', { state: 'done', message });
       reporter.update({}, 'begin');
@@ -165,27 +175,27 @@ export async function importExternalServer(
     onObstacle: reason => reporter.setObstacle(reason),
     onNote,
     getCommand: () => {
-      if (command !== 'follow') return command === 'checking' ? 'follow' : command;
+      if (accepted !== null) return accepted === 'checking' ? 'follow' : accepted.command;
       const request = readImportCutoverRequest(paths);
       // If the answer cannot be written, the request is still pending, and is checked again.
-      if (request !== 'follow') checkRequest(request).catch(() => (command = 'follow'));
+      if (request !== null) checkRequest(request).catch(() => (accepted = null));
       return 'follow';
     },
     answerDryRun: () => {
-      const isDryRun = isImportCutoverDryRun(paths);
-      if (isDryRun) answer('');
-      return isDryRun;
+      if (!isDryRun()) return false;
+      answer('');
+      return true;
     },
     beforeCutover: () =>
       handover
         .disable()
         .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`)),
-    onCutoverRefused: async reason => {
-      if (!isImportCutoverDryRun(paths)) {
+    onCutoverRefused: async (reason, needsConfirmation) => {
+      if (!isDryRun()) {
         await undoHandover();
         reporter.enter('following', { state: 'failed', message: `there was no cutover: ${displayAddress} ${reason}` });
       }
-      answer(reason);
+      answer(reason, needsConfirmation);
     },
     signal,
   };
@@ -205,16 +215,13 @@ export async function importExternalServer(
     isCompared = true;
   };
   const copy = (): Promise<ImportResult> => {
-    const inheritedSettings = selectSettingsOfCopy(inspection.source.settings);
-    const common = { followOptions: followsSource ? followOptions : null, inheritedSettings, signal };
-    const checkCopy = async (target: Endpoint): Promise<void> => {
-      for (const finding of await checkPhysicalCopy(spec, target, plan)) onNote(formatFinding(finding));
-    };
+    const { getInheritedSettings } = inspector;
+    const common = { followOptions: followsSource ? followOptions : null, getInheritedSettings, signal };
     if (!logicalCopy)
       return runPhysicalImport(spec, endpoint, {
         ...common,
         onProgress,
-        checkCopy: isPartlyUnchecked(plan) ? checkCopy : null,
+        checkCopy: inspector.isPartlyUnchecked ? inspector.checkPhysicalCopy : null,
       });
     onNote(`${displayAddress} is copied logically: ${logicalCopy.reason}`);
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
@@ -241,20 +248,30 @@ export async function importExternalServer(
     for (; !ended.signal.aborted; await sleep(SLOT_INTERVAL_MS, ended.signal)) {
       const slots = followsSource ? await listImportSlots(endpoint, pattern).catch(() => null) : null;
       if (!ended.signal.aborted) reporter.update(slots ? { slots, slotsAtMs: Date.now() } : {});
+      if (slots) await succeeds(inspector.followSettings());
     }
   };
   void reportPeriodically();
   try {
     let subscriptions = await withImportErrors(displayAddress, () => listSubscriptions(endpoint));
+    // An import that continues may do so after the operator has stopped the writers.
+    const recorded = (await isResumable()) ? await readIfExists(paths.importAccess) : '';
+    const access = recorded || JSON.stringify(await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
+    await writeFileDurably(paths.importAccess, access, 0o600);
     const result = await withImportErrors(displayAddress, copy);
     await releaseImportSlots(paths, onNote);
     // The source's password must not stay in a cluster's directory.
-    await rm(paths.importSource, { force: true });
+    for (const path of [paths.importSource, paths.importAccess]) await rm(path, { force: true });
     // The source may have been shut down for the cutover.
     subscriptions = await listSubscriptions(endpoint).catch(() => subscriptions);
     const areCopied = logicalCopy === null || inspection.source.isSuperuser;
     for (const note of describeSubscriptions(subscriptions, areCopied, result)) onNote(note);
     onNote(describeImportResult(displayAddress, result));
+    const barriers = listWriteBarriers(JSON.parse(access) as WriteAccess, result.writeAccess);
+    if (barriers.length > 0)
+      onNote(
+        `Warning: this cluster has inherited what keeps applications from writing to the old server. To undo that here: ${barriers.join('; ')}`,
+      );
     reporter.enter('finished', { state: 'done', message: 'the import is finished' });
   } catch (error) {
     await undoHandover();

@@ -1,7 +1,7 @@
 // Catalog queries and query helpers for a logical import.
 
 import pg from 'pg';
-import { type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
+import { ADMIN_APPLICATION_NAME, type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
 import { SYSTEM_DATABASES } from '../../inspection/server-contents.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
@@ -104,8 +104,8 @@ export const SCHEMA_FINGERPRINT_SQL: string = `WITH temporary (id) AS (SELECT oi
  * Counts the sessions of applications. For sessions of other roles, pg_stat_activity shows an unprivileged role little
  * more than the database and the user. backend_type is null for such a session, so the session is counted.
  */
-export const CLIENT_SESSIONS_SQL = `SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL
-  AND coalesce(backend_type = 'client backend', true) AND application_name <> 'understudy_copy' AND usename !~ '^understudy_'`;
+export const CLIENT_SESSIONS_SQL: string = `SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL
+  AND coalesce(backend_type = 'client backend', true) AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}') AND usename !~ '^understudy_'`;
 
 /**
  * Selects the `name` and the `value` of each setting of a database, of a role in a database, or of all roles. Omits the

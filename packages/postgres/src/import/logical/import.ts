@@ -31,6 +31,7 @@ import {
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
 import { dumpSettingsOfAllRoles } from '../undumped-state.ts';
+import { readWriteAccess } from '../write-access.ts';
 import {
   CLIENT_SESSIONS_SQL,
   DATABASE_SETTINGS_SQL,
@@ -56,8 +57,8 @@ interface LogicalImportOptions {
    * copied as of the start of its dump.
    */
   readonly followOptions: ImportStreamingOptions | null;
-  /** The source's settings that the copy keeps. */
-  readonly inheritedSettings: PostgresSettings;
+  /** Returns the source's settings that the copy keeps. Called at the start, and again after the cutover. */
+  readonly getInheritedSettings: () => PostgresSettings;
   /** Reports the current size of the copy. */
   readonly onCopySize: (bytes: number) => void;
   /** Reports something that the operator must know, as a sentence without the final period. */
@@ -102,14 +103,16 @@ export async function runLogicalImport(
     await initializeDataDirectory({ ...spec, signal });
     // initdb chooses a time zone and more for this machine, but the source may have the built-in defaults.
     await writeFileAtomically(account, join(paths.dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
-    await writeInheritedSettingsFile(account, paths.dataDirectory, options.inheritedSettings);
-    const result = await withLocalServer(spec, settings, signal, (endpoint, workSignal) => {
+    await writeInheritedSettingsFile(account, paths.dataDirectory, options.getInheritedSettings());
+    const result = await withLocalServer(spec, settings, signal, async (endpoint, workSignal) => {
       // The import replaces the database `postgres`, so it must not be connected to it.
       const target = { ...endpoint, database: AGENT_DATABASE };
       const programs = new DumpProgramRunner(options.pgDumpDirectory, workSignal);
       const comparison = new CopyComparison(source, target, workSignal);
-      return importDatabases({ ...options, spec, source, target, databases, programs, comparison, signal: workSignal });
+      const context = { ...options, spec, source, target, databases, programs, comparison, signal: workSignal };
+      return { ...(await importDatabases(context)), writeAccess: await readWriteAccess(target) };
     });
+    await writeInheritedSettingsFile(account, paths.dataDirectory, options.getInheritedSettings());
     await syncTree(paths.dataDirectory);
     return result;
   } catch (error) {
@@ -136,7 +139,7 @@ function bulkLoadSettings(subscriptionCount: number, major: number): readonly st
   ];
 }
 
-async function importDatabases(context: ImportContext): Promise<ImportResult> {
+async function importDatabases(context: ImportContext): Promise<Omit<ImportResult, 'writeAccess'>> {
   const { source, target, databases, programs, followOptions, comparison, onNote, signal } = context;
   const { superuserRole } = context.spec.credentials;
   const rolesScript = await dumpRoles(programs, source, superuserRole);
@@ -241,7 +244,7 @@ async function replicateDatabases(
   context: ImportContext,
   followOptions: ImportStreamingOptions,
   rolesScript: string,
-): Promise<ImportResult> {
+): Promise<Omit<ImportResult, 'writeAccess'>> {
   const { spec, source, target, databases, programs, comparison, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();

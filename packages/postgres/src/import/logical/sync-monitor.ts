@@ -48,6 +48,8 @@ export class SyncMonitor {
   #comparison: { readonly obstacle: string | null; readonly dueAtMs: number } = { obstacle: null, dueAtMs: 0 };
   #failures: { readonly progress: unknown; readonly atMs: number; readonly error: string }[] = [];
   #lostSlot: string | undefined;
+  /** The highest position that the source has flushed, or `receded` once it has shown a lower one. */
+  #flushedLsn: Lsn | 'receded' = 0n;
   #logOffset: number | null = null;
 
   constructor(options: SyncMonitorOptions) {
@@ -189,9 +191,9 @@ export class SyncMonitor {
   ): Promise<{ confirmedLsn: Lsn; lagBytes: number; slowestSlot: string | undefined; obstacle: string | null }> {
     const { source, subscriptions, signal } = this.#options;
     const names = subscriptions.flatMap(({ slotName }) => slotName ?? []);
-    const rows = await querySource<'confirmed'>(
+    const rows = await querySource<'confirmed' | 'flushed'>(
       source,
-      `SELECT slot_name, coalesce(confirmed_flush_lsn, lsn) AS confirmed, greatest(lsn - confirmed_flush_lsn, 0) AS lag,
+      `SELECT slot_name, pg_current_wal_flush_lsn() AS flushed, coalesce(confirmed_flush_lsn, lsn) AS confirmed, greatest(lsn - confirmed_flush_lsn, 0) AS lag,
           (SELECT min(format('%L in %s', gid, database)) FROM pg_prepared_xacts WHERE ${preparedAgeMs} = 0 OR prepared < now() - interval '${preparedAgeMs} ms') AS prepared
         FROM pg_current_wal_lsn() lsn LEFT JOIN pg_replication_slots ON slot_name = ANY ('{${names.join()}}') AND wal_status <> 'lost' ORDER BY 2`,
       signal,
@@ -204,7 +206,12 @@ export class SyncMonitor {
     this.#lostSlot ??= names.find(name => !rows.some(row => row['slot_name'] === name));
     if (this.#lostSlot)
       throw new Obstacle(`has lost the replication slot ${this.#lostSlot}, and with it changes: ${START_AGAIN}`);
-    const { slot_name: slot, confirmed, lag, prepared } = getFirstRow(rows);
+    const { slot_name: slot, flushed, confirmed, lag, prepared } = getFirstRow(rows);
+    // A subscription would skip the new commits below the position that it has reached, and confirm the later ones.
+    if (this.#flushedLsn !== 'receded')
+      this.#flushedLsn = parseLsn(flushed) < this.#flushedLsn ? 'receded' : parseLsn(flushed);
+    if (this.#flushedLsn === 'receded')
+      throw new Obstacle(`has lost WAL that it had written, as after a restore from a snapshot: ${START_AGAIN}`);
     const failure = await this.#handleWorkerErrors(unsyncedTables ?? confirmed);
     const obstacle = prepared
       ? `has prepared transactions, such as ${prepared}, which a logical copy cannot take over: commit them or roll them back`

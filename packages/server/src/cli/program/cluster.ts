@@ -57,6 +57,7 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
       'Finish `up` or `init` with `--from postgresql://… --follow`: take over the last writes of that server, and start the cluster.',
       () => import('../commands/cluster/finish-import.ts'),
     )
+      .option('-y, --yes', 'if that server was shut down: confirm that it has not run since')
       .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
       .option(...DRY_RUN_OPTION),
   );

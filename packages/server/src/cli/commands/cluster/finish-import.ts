@@ -25,6 +25,7 @@ import { exitCodeForHealth } from '../../output/status-view.ts';
 export interface ImportCutoverOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
   readonly acceptDataLoss?: boolean;
+  readonly yes?: boolean;
 }
 
 const POLL_MS = 100;
@@ -33,7 +34,7 @@ const STATUS_POLL_MS = 250;
 
 /**
  * Requests the cutover, then waits until the cluster is healthy. Throws `not-following`, `cutover-refused`,
- * `supervisor-failed` or `not-healthy-yet`.
+ * `not-confirmed`, `supervisor-failed` or `not-healthy-yet`.
  */
 export async function run(context: CommandContext, options: ImportCutoverOptions): Promise<ExitCode> {
   const cluster = await findLocalCluster(context, options, 'cluster finish-import');
@@ -44,13 +45,21 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
   if (!options.json && !options.dryRun)
     context.terminal.err(`Taking over from ${server}… Ctrl-C does not stop that.\n`);
   const requestedAtMs = Date.now();
-  requestImportCutover(paths, options.acceptDataLoss ? 'force-switch' : 'switch', options.dryRun);
+  const command = options.acceptDataLoss ? 'force-switch' : options.yes ? 'confirmed-switch' : 'switch';
+  requestImportCutover(paths, { command, isDryRun: options.dryRun === true });
   const started = await waitForAnswer(cluster).finally(() => {
     for (const { atMs, message } of readImportStatus(paths)?.notes ?? [])
       if (atMs >= requestedAtMs) context.terminal.err(`${message}.\n`);
   });
   if (started.runtime === null) {
-    const details = readImportCutoverFile(paths);
+    const { why, needsConfirmation } = readImportCutoverFile(paths);
+    if (needsConfirmation && context.confirm !== null && !options.dryRun && !options.json) {
+      if (await context.confirm(`${server} ${why}. Has it stayed stopped since then?`))
+        return await run(context, { ...options, yes: true });
+      throw new UnderstudyError('not-confirmed', { what: '`understudy cluster finish-import`' });
+    }
+    const remedy = needsConfirmation ? ': add --yes if it has stayed stopped since then, or start it' : '';
+    const details = { server, why: why + remedy };
     const error = new UnderstudyError('cutover-refused', details);
     if (!options.dryRun) throw error;
     const refusal = details.why === '' ? null : toErrorResponse(error).error;
