@@ -11,7 +11,7 @@ export interface WriteAccess {
   readonly restrictions: readonly { readonly remedy: string; readonly isOrdinary: boolean }[];
 }
 
-/** Returns the remedies for what keeps applications from writing to `copy`. `before` is from the start of the import. */
+/** Returns the remedies for what keeps applications from writing to `copy`. `before` is from the import's start. */
 export function listWriteBarriers(before: WriteAccess, copy: WriteAccess): readonly string[] {
   const roles = new Set(copy.roles);
   const known = new Set(before.restrictions.filter(({ isOrdinary }) => isOrdinary).map(({ remedy }) => remedy));

@@ -140,7 +140,7 @@ export class ImportStandby {
   #replayedLsn: Lsn | null = null;
   /** True from a sign of a diverged history until replay advances. */
   #hasDiverged = false;
-  /** True if the source has answered since the copy's stream last ended, so that it may have WAL that the copy lacks. */
+  /** True if the source has answered since the copy's stream last ended, so it may have WAL that the copy lacks. */
   #hasRunUnfollowed = false;
   #lastStatus: StreamStatus | null = null;
   #tablespaceWatcher: FSWatcher | null = null;

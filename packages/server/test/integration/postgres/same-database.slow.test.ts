@@ -81,7 +81,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     const cutOver = async (): Promise<void> => {
       await until('the copy follows', async () => existsSync(paths.importCutoverFile));
       await beforeSwitch?.(paths);
-      requestImportCutover(paths, 'switch');
+      requestImportCutover(paths, { command: 'switch', isDryRun: false });
     };
     await Promise.all([importExternalServer(member.spec, source, plan, context), beforeSwitch && cutOver()]);
     await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
@@ -157,7 +157,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     // Only the cutover loads this row, and the newer version rejects it.
     await sql(old, "CREATE TABLE keyless (CHECK (version() ~ 'SQL 15')); INSERT INTO keyless DEFAULT VALUES");
     const said = await copy(await sandboxes.embedded.member('new'), async paths => {
-      requestImportCutover(paths, 'switch');
+      requestImportCutover(paths, { command: 'switch', isDryRun: false });
       await until('the refusal', () => existsSync(paths.importCutoverFile));
       expect(await sql(old, 'SELECT subenabled FROM pg_subscription')).toEqual([{ subenabled: true }]);
       await sql(old, 'DELETE FROM keyless');
