@@ -23,6 +23,12 @@ export {
 export { fenceServer, killLeftoverServer, removeMemberDirectory } from './instance/fence.ts';
 export { logFileInFormat, readLogFromOffset, readLogSize } from './instance/log-file.ts';
 export { createScramVerifier, passwordMatchesVerifier } from './instance/managed-roles.ts';
+export {
+  findMissingNeededLibraries,
+  listOpenDatabases,
+  readFunctionLibraries,
+  readPreloadedLibraries,
+} from './instance/needed-libraries.ts';
 export { type ServerObservation } from './instance/observe.ts';
 export { findListeningPostmasterPid, findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
 export { terminateReaders } from './instance/replay-wait.ts';

@@ -304,6 +304,10 @@ export interface MemberReport {
   readonly collations?: CollationVersions | null;
   /** The libraries that some database uses. The agent finds out only if its versions are not those of the indexes. */
   readonly usedLibraries?: readonly CollationLibrary[];
+  /** The shared libraries that the databases need. Only the primary reports them, once it has read its databases. */
+  readonly neededLibraries?: readonly string[];
+  /** Those of the primary's `neededLibraries` that this machine lacks. Absent if there are none. */
+  readonly missingLibraries?: readonly string[];
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */

@@ -15,6 +15,7 @@ import {
   isElectable,
   isStoppedForUpgrade,
   isWalAncestor,
+  lacksLibraryOfPrimary,
   listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
@@ -147,6 +148,7 @@ function toStandbyClusterReplica(
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
   if (state.members[id]?.withoutReads) return null;
   if (state.rule && mayHaveOtherCollations(state, report, reports.get(state.rule.primary))) return null;
+  if (state.rule && lacksLibraryOfPrimary(report, reports.get(state.rule.primary))) return null;
   if (state.rule && listSettingsThatChangeAnswers(report, reports.get(state.rule.primary)).length > 0) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   const leader = state.rule && reports.get(state.rule.primary)?.server;
@@ -266,6 +268,8 @@ function toReadableReplica(
     return null;
   if (mayHaveOtherCollations(state, report, reports.get(rule.primary))) return null;
   if (listSettingsThatChangeAnswers(report, reports.get(rule.primary)).length > 0) return null;
+  // The router retries a read that fails with 58P01, but cannot move a transaction with a snapshot on the replica.
+  if (lacksLibraryOfPrimary(report, reports.get(rule.primary))) return null;
   if (hasLowerLimits(report, reports.get(rule.primary))) return null;
   // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;

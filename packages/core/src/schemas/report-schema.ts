@@ -159,6 +159,8 @@ const schema = objectOf<MemberReport>({
   installedVersion: count.nullish(),
   collations: objectOf<Field<'collations'>>({ libc: text.optional(), icu: text.optional() }).nullish(),
   usedLibraries: z.array(openEnum<CollationLibrary>()).optional(),
+  neededLibraries: texts.optional(),
+  missingLibraries: texts.optional(),
   pendingRestart: texts.optional(),
   settingsVersion: count.optional(),
   untriedSettings: texts.optional(),

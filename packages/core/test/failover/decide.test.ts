@@ -277,6 +277,15 @@ describe('an election', () => {
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n3' });
   });
 
+  it.each([
+    [['n2'], 'n3'],
+    [['n2', 'n3'], 'n2'],
+  ])('if %j lack a library, elects %s at once', (lacking, winner) => {
+    const votes = ['n2', 'n3'].map(id => ({ ...vote(id), ...(lacking.includes(id) && { missingLibraries: ['a'] }) }));
+    const reports = [report('n1', primary()), ...votes];
+    expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: winner });
+  });
+
   it('keeps the priorities if the collations of the primary are unknown', () => {
     const changed = (id: string) => ({ ...vote(id), collations: { libc: 'a' } });
     const reports = [report('n1', primary(), { collations: null }), changed('n2'), changed('n3')];

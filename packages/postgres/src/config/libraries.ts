@@ -14,17 +14,23 @@ export function listLibraryFiles(name: string, libraryDirectory: string, library
     .flatMap(path => ['', '.so', '.dylib', '.dll'].map(suffix => `${path}${suffix}`));
 }
 
-/** Returns the libraries that a running server's machine lacks. Needs a superuser. Throws connection errors. */
+/**
+ * Returns the libraries that a running server's machine lacks. `otherPaths` are searched after dynamic_library_path.
+ * Needs a superuser. Throws connection errors.
+ */
 export async function findMissingLibraries(
   connection: Connection,
   names: readonly string[],
+  otherPaths: readonly string[] = [],
 ): Promise<readonly string[]> {
   if (names.length === 0) return [];
   const { directory, path } = await connection.queryRow<'directory' | 'path'>(
     "SELECT setting AS directory, current_setting('dynamic_library_path') AS path FROM pg_config WHERE name = 'PKGLIBDIR'",
   );
   const queries = names.map(name => {
-    const files = listLibraryFiles(name, directory, path).map(file => pg.escapeLiteral(file));
+    const files = listLibraryFiles(name, directory, [path, ...otherPaths].join(delimiter)).map(file =>
+      pg.escapeLiteral(file),
+    );
     return `SELECT 1 FROM unnest(ARRAY[${files.join()}]::text[]) file WHERE NOT (pg_stat_file(file, true)).isdir`;
   });
   const results = await connection.query(queries.join('; '));

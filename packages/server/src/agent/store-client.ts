@@ -262,7 +262,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.settingsVersion,
     JSON.stringify(report.resultSettings),
     installedVersion,
-    JSON.stringify([report.collations, report.usedLibraries]),
+    JSON.stringify([report.collations, report.usedLibraries, report.neededLibraries, report.missingLibraries]),
     sight?.reached.join(),
     sight?.refused?.join(),
     sight?.lost.join(),

@@ -55,8 +55,12 @@ export class OperationContext {
   }
 
   /** Returns what the operation would do in `state`. Throws the error with which it is refused. */
-  check(request: OperationRequest, state: ClusterState = this.state): OperationPlan {
-    return checkOperation({ ...this.#localInputs(), state, reports: this.reports }, request);
+  check(
+    request: OperationRequest,
+    state: ClusterState = this.state,
+    reports: LiveMemberReports = this.reports,
+  ): OperationPlan {
+    return checkOperation({ ...this.#localInputs(), state, reports }, request);
   }
 
   /**

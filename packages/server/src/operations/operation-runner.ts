@@ -245,9 +245,11 @@ export class OperationRunner implements ClusterFacade {
   }
 
   async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
-    const plan = await this.#check(request, Number.POSITIVE_INFINITY);
+    const checked = await this.#check(request, Number.POSITIVE_INFINITY);
+    const plan = request.kind === 'switchover' ? await this.#primaryChanger.planSwitchover(request) : checked;
     const outcome = request.kind === 'demote' ? [describeDemotion(await this.#checkDemotion(request))] : [];
-    return { ...plan, steps: [...plan.steps, ...outcome], warnings: await this.#listWarnings(request, plan) };
+    const warnings = [...(await this.#listWarnings(request, plan)), ...(plan.doubt ? [plan.doubt] : [])];
+    return { ...plan, steps: [...plan.steps, ...outcome], warnings };
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {

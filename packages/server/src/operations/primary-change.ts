@@ -11,10 +11,12 @@ import {
   type PendingOperatorRequest,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import type { OperationPlan } from '@understudy/core/failover';
 import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext } from './context.ts';
+import { probeLibraries } from './library-probe.ts';
 import { UnloggedTablePreserver } from './unlogged-tables.ts';
 
 const CHECKPOINT_TIMEOUT_MS = 60_000;
@@ -40,12 +42,35 @@ export class PrimaryChanger {
   async run(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     if (request.kind === 'failover') return await this.#submitAndWait(request, timeoutMs);
     // The request names the chosen target even if the operator did not. The election could otherwise prefer another.
-    const { member: to } = await this.#context.checkWithCurrentReports(request);
+    const { member: to } = await this.planSwitchover(request);
     return await this.#unloggedTables.preserveDuring(to!, async () => {
       await this.checkpointPrimary();
       await this.#context.checkWithCurrentReports({ ...request, to });
       return await this.#submitAndWait({ ...request, to }, timeoutMs);
     });
+  }
+
+  /**
+   * Checks a switchover against the libraries that the databases need at this moment. `doubt` says what could not be
+   * checked. Throws the errors of `checkOperation`.
+   */
+  async planSwitchover(request: Extract<PrimaryChangeRequest, { kind: 'switchover' }>): Promise<OperationPlan> {
+    const context = this.#context;
+    const primary = this.#primaryEndpoint();
+    const replicas = context.status.members.filter(
+      ({ id, role, state }) => role === 'replica' && state === 'running' && (request.to ?? id) === id,
+    );
+    const probe = primary && (await probeLibraries(primary, replicas));
+    await context.checkWithCurrentReports(request);
+    const reports = new Map(context.reports);
+    for (const [id, missingLibraries] of probe?.missing ?? []) {
+      const report = reports.get(id);
+      if (report && missingLibraries.length > 0) reports.set(id, { ...report, missingLibraries });
+    }
+    const plan = context.check(request, context.state, reports);
+    return probe?.problem
+      ? { ...plan, doubt: `The check for missing libraries is incomplete: ${probe.problem}.` }
+      : plan;
   }
 
   async #submitAndWait(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {

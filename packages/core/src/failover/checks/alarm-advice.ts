@@ -61,6 +61,12 @@ export const ALARM_ADVICE: Readonly<Partial<Record<AlarmCode, readonly Advice[]>
   'primary-damaged': [SWITCH_OVER],
   'primary-failing': [SWITCH_OVER],
   'primary-leaving': [SWITCH_OVER],
+  'library-missing': [
+    {
+      ...SWITCH_OVER,
+      request: (id, inputs) => (id === inputs.state.rule?.primary ? SWITCH_OVER.request(id, inputs) : null),
+    },
+  ],
   'replica-failing': [REMOVE],
   'replica-disk-full': [REMOVE],
   'repair-failed': [REBUILD],

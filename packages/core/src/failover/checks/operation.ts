@@ -68,6 +68,8 @@ export interface OperationPlan {
   readonly steps: readonly string[];
   /** The new primary, if one of the steps is a switchover. */
   readonly switchoverTo?: MemberId | undefined;
+  /** Sentences about what could not be checked. The command prints them before it asks. */
+  readonly doubt?: string | undefined;
 }
 
 /** Returns the member's spec. Throws `unknown-member`. */

@@ -31,6 +31,7 @@ import {
   hasElectionQuorum,
   hasOtherCollations,
   isWalAncestor,
+  lacksLibraries,
   lagBytes,
   MAX_TERM_RECORDS,
 } from '../../cluster/index.ts';
@@ -270,7 +271,8 @@ function hasAllWalOfSwitchover(
 
 /**
  * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by the WAL
- * left to replay, then by name. A member comes last if its promotion has just failed, or if it sorts text differently.
+ * left to replay, then by name. A member comes last if its promotion has just failed, if it sorts text differently,
+ * or if it lacks a library.
  */
 function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
   const requestedPrimary = getRequestedPrimary(view.state.intent);
@@ -278,8 +280,9 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   const primaryReport = view.state.rule && getMemberReport(view, view.state.rule.primary);
   const rank = (id: MemberId): number => {
     if (id === requestedPrimary) return 1001;
-    const needsRebuild = hasOtherCollations(view.state, getMemberReport(view, id), primaryReport);
-    return id === failedWinner ? -2000 : (view.state.members[id]?.priority ?? 0) - (needsRebuild ? 1001 : 0);
+    const report = getMemberReport(view, id);
+    const isUnfit = hasOtherCollations(view.state, report, primaryReport) || lacksLibraries(report);
+    return id === failedWinner ? -2000 : (view.state.members[id]?.priority ?? 0) - (isUnfit ? 1001 : 0);
   };
   const compare = ({ id: a }: ElectionVote, { id: b }: ElectionVote): number =>
     rank(b) - rank(a) || compareReplayBacklog(getMemberReport(view, a), getMemberReport(view, b)) || (a < b ? -1 : 1);

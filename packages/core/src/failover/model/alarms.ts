@@ -72,6 +72,7 @@ export type ServerProblemAlarmCode =
   | 'primary-damaged'
   | 'tablespace-shared'
   | 'collation-changed'
+  | 'library-missing'
   | 'settings-differ'
   | 'settings-overridden'
   | 'setting-rejected'
@@ -153,6 +154,14 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     remedy:
       'Give all replicas the same build of PostgreSQL and release of the operating system, switch over to one of them, and update the former primary. If a primary serves clients with this alarm, run REINDEX for the named indexes, then ALTER COLLATION name REFRESH VERSION (for a default collation, ALTER DATABASE name REFRESH COLLATION VERSION).',
     cleared: 'The collation versions on {member} match its indexes again.',
+  },
+  'library-missing': {
+    problem: 'The machine of {member} lacks a shared library that the databases need.',
+    effect:
+      'Statements and logins that use the library fail there. A replica acknowledges commits, but leaves the reads to a primary that has the library. A switchover to it is refused, but a failover can still promote it.',
+    remedy:
+      "Install the library's package on that machine, for the same major version of PostgreSQL. Or drop the extension or function that needs it, or remove it from the preloaded libraries. The alarm then clears by itself.",
+    cleared: 'No library that the databases need is missing on {member} any more.',
   },
   'settings-differ': {
     problem: 'The replica {member} has settings that would give other query results than the primary gives.',

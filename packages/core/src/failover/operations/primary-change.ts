@@ -5,7 +5,7 @@
 
 import { formatBytes } from '../../cluster/bytes.ts';
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { hasOtherCollations, lagBytes } from '../../cluster/index.ts';
+import { formatLibraries, hasOtherCollations, lagBytes } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -53,7 +53,9 @@ export function checkSwitchover(
   const blockers: string[] = [];
   for (const target of to === null ? replicas.map(({ id }) => id) : [to]) {
     const blocker =
-      findTargetBlocker(state, rule, reports, target) ?? findReplicationBlocker(state, rule, server, target);
+      findTargetBlocker(state, rule, reports, target) ??
+      findLibraryBlocker(reports, target) ??
+      findReplicationBlocker(state, rule, server, target);
     if (blocker === null) return { kind: 'allowed', target };
     blockers.push(blocker);
   }
@@ -122,6 +124,12 @@ function findTargetBlocker(
   if (report === undefined) return `${target} does not answer`;
   if (report.isDamaged) return `${target} has corrupt data`;
   return isDiskFull(report) ? `the disk of ${target} is full` : null;
+}
+
+/** A failover ignores this obstacle, because a primary that fails some statements is better than none. */
+function findLibraryBlocker(reports: LiveMemberReports, target: MemberId): string | null {
+  const missing = reports.get(target)?.missingLibraries ?? [];
+  return missing.length === 0 ? null : `${target} lacks ${formatLibraries(missing)}, which the databases need`;
 }
 
 /** Returns why `target` cannot take over from the running primary without a delay or data loss, or null if it can. */

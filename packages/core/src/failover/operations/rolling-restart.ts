@@ -22,6 +22,8 @@ export interface RollingRestartMember {
   readonly healthProblem: string | null;
   readonly isSyncStandby: boolean;
   readonly isElectable: boolean;
+  /** True if a switchover to the member would be refused for a missing library. */
+  readonly lacksLibraries?: boolean;
   /** The running and configured values of `HOT_STANDBY_SETTINGS`, or null if they are unknown. */
   readonly limits: HotStandbySettingValues | null;
   /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
@@ -147,6 +149,7 @@ function planPrimaryRestart(view: RollingRestartView, primaryMember: RollingRest
   const successor = others.find(
     member =>
       member.isElectable &&
+      !member.lacksLibraries &&
       (member.isSyncStandby || view.acks === 0) &&
       keepsCommitQuorum(view, member) &&
       canStartAsReplicaOf(primaryMember, member) &&

@@ -4,8 +4,8 @@
 // - keeping the managed settings in force;
 // - ending the backends of lost clients;
 // - maintaining replication slots and subscriptions;
-// - checking for corruption, collation changes, tablespace directories shared with another member, and anything that
-//   holds back VACUUM.
+// - checking for corruption, collation changes, missing libraries, tablespace directories shared with another member,
+//   and anything that holds back VACUUM.
 //
 // In the cluster state, `rule.primary` is the elected primary.
 
@@ -29,6 +29,7 @@ import { CopyRestartpoints } from './copy-restartpoints.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { FailingSteps } from './failing-steps.ts';
 import { LogAndSlotHousekeeping } from './housekeeping.ts';
+import { LibraryCheck } from './library-check.ts';
 import { terminateLostClients } from './lost-clients.ts';
 import { PeriodicTask } from './periodic-task.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
@@ -71,6 +72,7 @@ export class ServerMaintenance {
   readonly #copyRestartpoints: CopyRestartpoints;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
+  readonly #libraryCheck: LibraryCheck;
   readonly #tablespaceWatcher: TablespaceWatcher;
   readonly #slotMaintenance: SlotMaintenance;
   readonly #subscriptionGuard: SubscriptionGuard;
@@ -104,6 +106,7 @@ export class ServerMaintenance {
     this.#copyRestartpoints = new CopyRestartpoints(server, now);
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
+    this.#libraryCheck = new LibraryCheck(server, now, maintenanceClock);
     this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
@@ -141,6 +144,7 @@ export class ServerMaintenance {
     return {
       ...settings,
       ...this.#collationCheck.reportFields,
+      ...this.#libraryCheck.reportFields,
       ...(findings.length === 0 ? {} : { findings }),
       ...(oldestWalLsn === null ? {} : { oldestWalLsn }),
       ...(this.#damage !== null ? { isDamaged: true as const } : {}),
@@ -207,6 +211,11 @@ export class ServerMaintenance {
     if (isServing) void this.#steps.watch('reading the defaults of roles', this.#settingsGuard.readDefaultsIfDue());
     this.#maintainReplication(view, report, acceptsWrites, isServing);
     this.#checkArchiveCommand(report, isServing);
+    // These checks open connections, so they wait until a failover is complete.
+    if (isServing || (server.kind === 'replica' && view.state.standby)) {
+      void this.#steps.watch('listing the needed libraries', this.#libraryCheck.listIfDue(view, report));
+      this.#track('library-missing', this.#libraryCheck.checkFilesIfDue(view));
+    }
     this.#statisticsRefresh.update(view.state, acceptsWrites);
     this.#track(
       'certificate-expires',
