@@ -49,6 +49,12 @@ export const ERROR_CATALOG = {
     action: 'Change the owner, and try again. Nothing needs to be restored.',
     exit: 'error',
   },
+  'directory-missing': {
+    message: '{directory} does not exist, and this account may not create it; as root, run `{command}`.',
+    action:
+      'If the data is on a disk that is not mounted, mount it instead. In a new directory, the member has no data.',
+    exit: 'error',
+  },
   'state-corrupt': {
     message: 'The state file {path} cannot be read: {why}.',
     action: 'Restore it from {path}.previous or a backup. Nothing was touched; PostgreSQL data is not affected.',

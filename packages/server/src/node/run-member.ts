@@ -1,10 +1,10 @@
 // Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the
 // member.
 
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { isAccessible } from '@understudy/os';
-import { rm } from '@understudy/os/fs';
+import { errnoOf, isAccessible } from '@understudy/os';
+import { rm, stat } from '@understudy/os/fs';
 import {
   ensureTraversableDirectory,
   inspectClusterDirectory,
@@ -17,6 +17,7 @@ import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir
 import { isPortFree } from '../cluster-dir/ports.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecretGenerations, readSecrets } from '../cluster-dir/secrets.ts';
+import { hasSystemd } from '../machine/systemd.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries } from '../provision/binaries.ts';
 import { requireSafeBinaries } from '../provision/binary-check.ts';
@@ -54,7 +55,8 @@ export async function runMemberService(
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   await requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
   await requireSafeBinaries(paths, installation, config.settings);
-  for (const folder of [paths.root, paths.run, paths.log, paths.members]) await ensureTraversableDirectory(folder);
+  await ensureDataDirectory(paths.root, config.configPath);
+  for (const folder of [paths.run, paths.log, paths.members]) await ensureTraversableDirectory(folder);
   for (const changedDirectory of await grantTraverseAccess(account, paths.root))
     context.info(
       `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
@@ -103,6 +105,23 @@ export async function runMemberService(
   } finally {
     removeRuntimeFile(paths.runtimeFile);
     await lock.release();
+  }
+}
+
+/**
+ * Throws `directory-missing` if only root could create the directory. That is the case after `understudy destroy`,
+ * which deletes the directory that `understudy machine join` has given to the service's account.
+ */
+async function ensureDataDirectory(directory: string, configPath: string): Promise<void> {
+  try {
+    await ensureTraversableDirectory(directory);
+  } catch (error) {
+    if (errnoOf(error) !== 'EACCES' || (await stat(directory).then(() => null, errnoOf)) !== 'ENOENT') throw error;
+    const command =
+      hasSystemd() && dirname(configPath) === '/etc/understudy'
+        ? 'understudy machine join'
+        : `install -d -m 700 -o ${process.getuid?.()} -g ${process.getgid?.()} ${directory}`;
+    throw new UnderstudyError('directory-missing', { directory, command });
   }
 }
 
