@@ -1,6 +1,8 @@
 // A standby cluster whose source changes in ways that the WAL does not carry.
 
-import { readdirSync, writeFileSync } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { readdirSync, readlinkSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
@@ -81,6 +83,41 @@ it("G16: has the source's access rules and settings, and names its own, also aft
   expect(await admitsIntern(east)).toBe(false);
   expectSuccess(await east.command('config', 'unset', 'timezone'));
   await waitForAnswer(east, 'show timezone', 'Africa/Lagos');
+});
+
+it('G14: is not promoted on an old shutdown beside a source that refuses logins, and asks if none answers', async () => {
+  const east = await start('--provider', 'embedded');
+  const west = await startStandby(east, '--provider', 'embedded');
+  await ask(east, 'create table orders as select 1 as n');
+  await waitForAnswer(west, "select count(*)::int from pg_class where relname = 'orders'", 1);
+  const { port, postmasterPid } = (await east.status()).members[0]!;
+  const program = readlinkSync(`/proc/${postmasterPid}/exe`);
+  expectSuccess(await east.command('down'));
+
+  // Without hot standby, a server in recovery answers each login with 57P03, as one that is starting up does.
+  const data = join(east.memberDirectory('n1'), 'data');
+  const { uid, gid } = statSync(data);
+  writeFileSync(join(data, 'standby.signal'), '');
+  const server = spawn(program, ['-D', data, '-p', `${port}`, '-c', 'hot_standby=off'], { uid, gid, stdio: 'ignore' });
+  const exited = once(server, 'exit');
+  try {
+    const login = () => ask(new pg.Client({ host: '127.0.0.1', port, user: 'postgres' }), 'select');
+    await until('the refusal', () => login().catch((error: pg.DatabaseError) => error.code === '57P03'));
+    expect(await west.command('standby', 'promote', '--yes')).toMatchObject({
+      code: 6,
+      stderr: expect.stringMatching(/is\s+running/),
+    });
+  } finally {
+    server.kill('SIGINT');
+    await exited;
+  }
+
+  const doubt = /could\s+not\s+be\s+checked.*made\s+at\s+\d{4}-/s;
+  expect(await west.command('standby', 'promote')).toMatchObject({ code: 2, stderr: expect.stringMatching(doubt) });
+  expect(await west.command('standby', 'promote', '--yes')).toMatchObject({
+    code: 0,
+    stdout: expect.stringMatching(doubt),
+  });
 });
 
 it('drops its slot on each server of the source when it is destroyed, or names the slot', async () => {

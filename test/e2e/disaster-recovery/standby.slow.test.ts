@@ -239,7 +239,7 @@ describe('a standby cluster', () => {
     expect((await source.command('down')).code).toBe(0);
     const promoted = await standby.command('standby', 'promote', '--yes');
     expect(promoted.code, promoted.stderr).toBe(0);
-    expect(promoted.stdout).toContain('its last WAL record is here: nothing is lost');
+    expect(promoted.stdout).toContain('The WAL here ends with a clean shutdown of the source');
     const status = await standby.waitUntilHealthy();
     expect(status.standby).toBeUndefined();
     expect(status.durability).toMatchObject({ acks: 1, protected: true });

@@ -179,6 +179,8 @@ export type SourceServerFaultCode =
 export interface SourceServerFault extends SourceServerAddress {
   readonly code: SourceServerFaultCode;
   readonly why: string;
+  /** Set if an `unreachable` server has said that it is starting or stopping. */
+  readonly hasAnswered?: true;
   /** Present if the server has answered a query. */
   readonly identity?: SourceServerIdentity;
 }

@@ -134,6 +134,7 @@ const source = objectOf<SourceClusterReport>({
       ...address,
       code: openEnum<SourceServerFault['code']>(),
       why: text,
+      hasAnswered: mark,
       identity: objectOf<SourceServerIdentity>({ role, systemId: text, major: count }).optional(),
     }),
   ),

@@ -24,6 +24,7 @@ import {
   hasLeaderCheckedSourceSinceRequest,
   type ObservedSourceCluster,
   type ObservedSourceServer,
+  planPromotion,
 } from '../../src/failover/index.ts';
 import {
   buildState,
@@ -399,6 +400,27 @@ describe('a promotion', () => {
     const of = { ...shutDown, faults: [{ ...SOURCE.hosts[0]!, why: '', ...fault }] };
     for (const acceptDataLoss of [false, true]) expect(check(of, { acceptDataLoss, split: false }).kind).toBe(kind);
     expect(check(of, { ...PLAIN_PROMOTION, split: true }).kind).toBe('ready');
+  });
+
+  test('waits while a server of the source is starting or stopping, even if data loss is accepted', () => {
+    const fault = { ...SOURCE.hosts[0]!, code: 'unreachable', why: 'starting up', hasAnswered: true } as const;
+    const of = { ...shutDown, faults: [fault] };
+    for (const acceptDataLoss of [false, true]) expect(check(of, { acceptDataLoss, split: false }).kind).toBe('wait');
+    expect(check(of, { ...PLAIN_PROMOTION, split: true })).toMatchObject({ kind: 'ready', loss: 'split' });
+    expect(() => planPromotion({ state, reports: reportsWith(of) }, PLAIN_PROMOTION)).toThrow(/is running/);
+  });
+
+  const stopped = SOURCE.hosts.map(address => seen({ ...address, role: 'replica' }));
+  test.each([
+    ['has stopped', shutDown, {}, /^a.test:5432, b.test:5432 could not be checked.*1970-01-01T00:00:00/],
+    ['answers in part', { ...shutDown, servers: stopped.slice(1) }, {}, /^a.test:5432 could not be checked/],
+    ['is lost', source(), { acceptDataLoss: true }, /could not be checked.*1970/],
+    ['answers as a whole', { ...shutDown, servers: stopped }, {}, /^$/],
+    ['takes writes', writable, { split: true }, /^$/],
+  ])('says what it could not check if the source %s', (_what, of, options, doubt) => {
+    const plan = planPromotion({ state, reports: reportsWith(of) }, { ...PLAIN_PROMOTION, ...options });
+    expect(plan.doubt ?? '').toMatch(doubt);
+    if (plan.doubt) expect(plan.steps.join()).not.toContain('nothing is lost');
   });
 
   test('waits while another member than the leader sees a primary', () => {

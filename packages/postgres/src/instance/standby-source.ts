@@ -15,6 +15,7 @@ import {
 } from '@understudy/core/cluster';
 import type { ObservedSourceServer } from '@understudy/core/failover';
 import { pollUntil } from '@understudy/os';
+import pg from 'pg';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
@@ -149,7 +150,10 @@ export function toSourceServerFault({ host, port }: SourceServerAddress, error: 
     error instanceof PostgresError
       ? ['authentication-failed', 'query-failed'].includes(error.code)
       : (error as NodeJS.ErrnoException).syscall !== 'open' && /certificate|\bSSL\b/.test(why);
-  return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
+  if (isLoginFailure) return { host, port, code: 'login', why };
+  // A connection that merely closes is no answer, because a load balancer without a server does that too.
+  const hasAnswered = error instanceof PostgresError && error.cause instanceof pg.DatabaseError;
+  return { host, port, code: 'unreachable', why, ...(hasAnswered && { hasAnswered }) };
 }
 
 /**

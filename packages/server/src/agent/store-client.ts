@@ -267,6 +267,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     sight?.refused?.join(),
     sight?.lost.join(),
     report.source?.servers.map(({ host, port, role }) => `${host}:${port} ${role}`).join(),
+    report.source?.faults.some(({ hasAnswered }) => hasAnswered),
     report.source?.endsWithShutdown,
   ];
   if (server.kind === 'replica') {

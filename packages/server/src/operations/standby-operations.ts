@@ -63,7 +63,8 @@ export async function promoteStandbyCluster(
   options: ClusterPromotionOptions,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  const { details } = planPromotion(context, options);
+  const plan = planPromotion(context, options);
+  const details = [...plan.details, ...(plan.doubt ? [plan.doubt] : [])];
   await context.updateState(
     state => {
       context.check({ ...options, kind: 'promote' }, state);

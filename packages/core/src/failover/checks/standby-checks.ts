@@ -5,6 +5,7 @@ import {
   type ClusterState,
   formatDuration,
   formatIsoTime,
+  formatSourceAddress,
   formatSourceHosts,
   parseSourceConninfo,
   type SourceConnectionSpec,
@@ -30,7 +31,7 @@ export function planPromotion(
 ): OperationPlan & { readonly details: readonly string[] } {
   const check = checkClusterPromotion(state, reports, options);
   if (check.kind !== 'ready') {
-    const remedy = check.kind === 'refused' ? check.remedy : SOURCE_CLUSTER_LOST_ADVICE;
+    const remedy = check.remedy ?? SOURCE_CLUSTER_LOST_ADVICE;
     throw new UnderstudyError('promotion-refused', { why: check.reason.replace(/\.$/, ''), remedy });
   }
   const { lag, loss } = check;
@@ -39,7 +40,11 @@ export function planPromotion(
     ...formatPromotionWarnings(loss, formatSourceHosts(state.standby!.source)),
     ...describeDifferencesFromSource(state, reports.get(lag.leader)),
   ];
+  const answering = new Set(reports.get(lag.leader)!.source!.servers.map(formatSourceAddress));
+  const hosts = state.standby!.source.hosts.filter(host => !answering.has(formatSourceAddress(host)));
+  const doubt = `${formatSourceHosts({ hosts })} could not be checked for later writes; ${formatLastCommit(lag)}.`;
   return {
+    ...(hosts.length > 0 && loss !== 'split' && { doubt }),
     member: lag.leader,
     details,
     steps: [
@@ -90,12 +95,15 @@ function findDemotionBlocker(state: ClusterState, source: SourceConnectionSpec):
     : null;
 }
 
+const formatLastCommit = ({ leader, lastCommitAtMs }: LagBehindSource): string =>
+  lastCommitAtMs === null
+    ? `no commit has been replayed since ${leader} started`
+    : `the last commit replayed was made at ${formatIsoTime(lastCommitAtMs)}`;
+
 /** Describes how far the standby cluster is behind its source, or states that the lag is unknown. */
-function formatLagBehindSource({ leader, behindBytes, sourcePositionAgeMs, lastCommitAtMs }: LagBehindSource): string {
-  const commit =
-    lastCommitAtMs === null
-      ? 'no commit has been replayed since it started'
-      : `the last commit replayed was made at ${formatIsoTime(lastCommitAtMs)}`;
+function formatLagBehindSource(lag: LagBehindSource): string {
+  const { leader, behindBytes, sourcePositionAgeMs } = lag;
+  const commit = formatLastCommit(lag);
   if (behindBytes === null || sourcePositionAgeMs === null)
     return `It is unknown how far ${leader} is behind the source; ${commit}.`;
   return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(sourcePositionAgeMs / 1000) * 1000)} ago; ${commit}.`;
@@ -110,7 +118,9 @@ function formatPromotionWarnings(
     case 'nothing-lost':
     case 'none-until-shutdown':
       return [
-        `The source was shut down cleanly, and its last WAL record is here: nothing is lost${loss === 'nothing-lost' ? '' : ', unless one of its servers that do not answer has taken writes since'}.`,
+        loss === 'nothing-lost'
+          ? 'The source was shut down cleanly, and its last WAL record is here: nothing is lost.'
+          : 'The WAL here ends with a clean shutdown of the source. If the source has taken writes since, they are missing here.',
         `Make sure that ${source} takes no more writes. It can come back as a standby of this cluster (\`understudy standby demote --data SOURCE\` there).`,
       ];
     case 'unknown':

@@ -48,6 +48,9 @@ export const SOURCE_CLUSTER_LOST_ADVICE =
 const WRITABLE_SOURCE_ADVICE =
   'Shut it down cleanly first (`understudy down --data SOURCE` there), or make it a standby (`understudy standby demote --data SOURCE`). `--split` promotes anyway; two clusters then take writes.';
 
+const BUSY_SOURCE_ADVICE =
+  'Wait until that server has started or stopped, or stop it, and try again. Nothing was touched.';
+
 const UNFOLLOWED_ADVICE =
   'To keep those writes, start the source, and do what `understudy status` here advises. To give them up, add `--accept-data-loss`. Nothing was touched.';
 
@@ -88,7 +91,7 @@ export type ClusterPromotionCheck =
       readonly loss: 'nothing-lost' | 'none-until-shutdown' | 'unknown' | 'split';
     }
   /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
-  | { readonly kind: 'wait'; readonly reason: string }
+  | { readonly kind: 'wait'; readonly reason: string; readonly remedy?: string }
   | { readonly kind: 'refused'; readonly reason: string; readonly remedy: string };
 
 /** Checks whether a standby cluster may be promoted now, based on the reports of its live members. */
@@ -120,6 +123,12 @@ export function checkClusterPromotion(
     report => (report.source && describeWritableServer(report.source)) ?? [],
   );
   if (reported) return options.split ? { kind: 'ready', lag, loss: 'split' } : { kind: 'wait', reason: reported };
+  // A server that is starting may have later writes than the shutdown that is known here, and is about to take more.
+  const busy = [...reports.values()].flatMap(report => report.source?.faults ?? []).find(fault => fault.hasAnswered);
+  if (busy) {
+    const reason = `a server of the source is running at ${formatSourceAddress(busy)}, and accepts no login (${busy.why})`;
+    return options.split ? { kind: 'ready', lag, loss: 'split' } : { kind: 'wait', reason, remedy: BUSY_SOURCE_ADVICE };
+  }
   const primarySeenAgoMs = Math.min(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );

@@ -72,6 +72,7 @@ export async function runOperation(
     ? await client.plan(operation.planQuery)
     : {};
   if (!options.json) for (const warning of losses) terminal.err(`${warning}\n`);
+  if (operation.planQuery['kind'] === 'promote') await warnOfUncheckedSource(context, options, client, operation);
   if (operation.removedMember !== undefined && !(await client.plan(operation.planQuery)).refusal)
     await warnOfLastOldData(context, options, client, { command, member: operation.removedMember });
   if (operation.confirmationPrompt !== null)
@@ -85,6 +86,30 @@ export async function runOperation(
       : `${result.message}\n`,
   );
   return EXIT_CODES.ok;
+}
+
+/**
+ * Says, ahead of the question of a promotion, which servers of the source could not be checked. Throws `needs-yes` if
+ * that question cannot be asked, and the error of a refused promotion.
+ */
+async function warnOfUncheckedSource(
+  context: CommandContext,
+  options: OperationCliOptions,
+  client: ApiClient,
+  { command, planQuery }: CliOperation,
+): Promise<void> {
+  // The result has the same warning.
+  if (options.yes) return;
+  const { refusal, losses = [] } = await client.plan(planQuery);
+  if (refusal) throw new UnderstudyError(refusal.code, refusal.details);
+  if (losses.length === 0) return;
+  if (!options.json) context.terminal.err(`${losses.join('\n')}\n`);
+  if (options.json || context.confirm === null)
+    throw new UnderstudyError('needs-yes', {
+      what: `\`understudy ${command}\``,
+      effect: 'cannot rule out that later writes of the source are missing',
+      path: client.url,
+    });
 }
 
 async function printCopies({ terminal }: CommandContext, client: ApiClient): Promise<void> {
