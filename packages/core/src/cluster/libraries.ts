@@ -8,12 +8,15 @@ const REVISIT_INTERVAL_MS = 300_000;
 
 type Report = Pick<MemberReport, 'missingLibraries'> | null | undefined;
 
-/** True if the member is known to lack a library. A report of an older version has no such field. */
-export const lacksLibraries = (member: Report): boolean => Boolean(member?.missingLibraries?.length);
+/**
+ * Returns the libraries for whose lack a statement could fail on the replica, but not on the primary. A report of an
+ * older version names none.
+ */
+export const listLibrariesOnlyOnPrimary = (replica: Report, primary: Report): readonly string[] =>
+  replica?.missingLibraries?.filter(name => !primary?.missingLibraries?.includes(name)) ?? [];
 
-/** True if a statement could fail on the replica for lack of a library that the primary has. */
 export const lacksLibraryOfPrimary = (replica: Report, primary: Report): boolean =>
-  replica?.missingLibraries?.some(name => !primary?.missingLibraries?.includes(name)) ?? false;
+  listLibrariesOnlyOnPrimary(replica, primary).length > 0;
 
 /** Returns `the library a`, or `the libraries a, b`. */
 export const formatLibraries = (names: readonly string[]): string =>

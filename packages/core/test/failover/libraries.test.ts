@@ -20,6 +20,7 @@ const inputsWith = (missing: Missing) =>
 test.each<[Missing, string | null, string | RegExp]>([
   [{}, null, 'n2'],
   [{ n1: ['a'] }, null, 'n2'],
+  [{ n1: ['a'], n2: ['a'], n3: ['a'] }, 'n2', 'n2'],
   [{ n2: ['a'] }, null, 'n3'],
   [{ n2: ['a'] }, 'n3', 'n3'],
   [{ n2: ['a'] }, 'n2', /n2 lacks the library a/],

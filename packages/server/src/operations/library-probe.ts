@@ -16,7 +16,7 @@ const VISITS_TIMEOUT_MS = 5000;
 const CONCURRENT_VISITS = 4;
 
 export interface LibraryProbeResult {
-  /** The missing libraries of each replica that has answered. */
+  /** The missing libraries of each member that has answered. */
   readonly missing: ReadonlyMap<MemberId, readonly string[]>;
   /** The first reason why the result may be incomplete, or null. */
   readonly problem: string | null;
@@ -25,7 +25,7 @@ export interface LibraryProbeResult {
 /** Never rejects, because a switchover must stay possible while the primary has a fault. */
 export async function probeLibraries(
   primary: Endpoint,
-  replicas: readonly { readonly id: MemberId; readonly host: string; readonly port: number }[],
+  members: readonly { readonly id: MemberId; readonly host: string; readonly port: number }[],
 ): Promise<LibraryProbeResult> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
   let problem: string | null = null;
@@ -49,7 +49,7 @@ export async function probeLibraries(
   if (pending.length > 0) problem ??= `${pending.length} databases were not read in time`;
   const missing = new Map<MemberId, readonly string[]>();
   await Promise.all(
-    (needed.size === 0 ? [] : replicas).map(({ id, host, port }) =>
+    (needed.size === 0 ? [] : members).map(({ id, host, port }) =>
       withConnection({ ...primary, host, port }, options, async connection => {
         missing.set(id, await findMissingNeededLibraries(connection, [...needed].sort()));
       }).catch(recordProblem),

@@ -57,10 +57,10 @@ export class PrimaryChanger {
   async planSwitchover(request: Extract<PrimaryChangeRequest, { kind: 'switchover' }>): Promise<OperationPlan> {
     const context = this.#context;
     const primary = this.#primaryEndpoint();
-    const replicas = context.status.members.filter(
-      ({ id, role, state }) => role === 'replica' && state === 'running' && (request.to ?? id) === id,
+    const members = context.status.members.filter(
+      ({ id, role, state }) => state === 'running' && (role === 'primary' || (request.to ?? id) === id),
     );
-    const probe = primary && (await probeLibraries(primary, replicas));
+    const probe = primary && (await probeLibraries(primary, members));
     await context.checkWithCurrentReports(request);
     const reports = new Map(context.reports);
     for (const [id, missingLibraries] of probe?.missing ?? []) {

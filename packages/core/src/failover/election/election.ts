@@ -31,7 +31,7 @@ import {
   hasElectionQuorum,
   hasOtherCollations,
   isWalAncestor,
-  lacksLibraries,
+  lacksLibraryOfPrimary,
   lagBytes,
   MAX_TERM_RECORDS,
 } from '../../cluster/index.ts';
@@ -281,7 +281,8 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   const rank = (id: MemberId): number => {
     if (id === requestedPrimary) return 1001;
     const report = getMemberReport(view, id);
-    const isUnfit = hasOtherCollations(view.state, report, primaryReport) || lacksLibraries(report);
+    const isUnfit =
+      hasOtherCollations(view.state, report, primaryReport) || lacksLibraryOfPrimary(report, primaryReport);
     return id === failedWinner ? -2000 : (view.state.members[id]?.priority ?? 0) - (isUnfit ? 1001 : 0);
   };
   const compare = ({ id: a }: ElectionVote, { id: b }: ElectionVote): number =>

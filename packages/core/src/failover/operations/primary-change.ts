@@ -5,7 +5,7 @@
 
 import { formatBytes } from '../../cluster/bytes.ts';
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { formatLibraries, hasOtherCollations, lagBytes } from '../../cluster/index.ts';
+import { formatLibraries, hasOtherCollations, lagBytes, listLibrariesOnlyOnPrimary } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -54,7 +54,7 @@ export function checkSwitchover(
   for (const target of to === null ? replicas.map(({ id }) => id) : [to]) {
     const blocker =
       findTargetBlocker(state, rule, reports, target) ??
-      findLibraryBlocker(reports, target) ??
+      findLibraryBlocker(rule, reports, target) ??
       findReplicationBlocker(state, rule, server, target);
     if (blocker === null) return { kind: 'allowed', target };
     blockers.push(blocker);
@@ -127,8 +127,8 @@ function findTargetBlocker(
 }
 
 /** A failover ignores this obstacle, because a primary that fails some statements is better than none. */
-function findLibraryBlocker(reports: LiveMemberReports, target: MemberId): string | null {
-  const missing = reports.get(target)?.missingLibraries ?? [];
+function findLibraryBlocker(rule: QuorumRule, reports: LiveMemberReports, target: MemberId): string | null {
+  const missing = listLibrariesOnlyOnPrimary(reports.get(target), reports.get(rule.primary));
   return missing.length === 0 ? null : `${target} lacks ${formatLibraries(missing)}, which the databases need`;
 }
 

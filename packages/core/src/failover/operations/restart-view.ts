@@ -5,7 +5,7 @@
 // which are called the cohort. The rule is `established` once the last failover has completed.
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
-import { hasOtherCollations, lacksLibraries, parseAnyApplicationName } from '../../cluster/index.ts';
+import { hasOtherCollations, lacksLibraryOfPrimary, parseAnyApplicationName } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -77,7 +77,7 @@ function toRollingRestartMember(
     healthProblem,
     isSyncStandby: rule.cohort.includes(spec.id),
     isElectable: canBecomePrimary(spec),
-    lacksLibraries: lacksLibraries(report),
+    lacksLibraries: lacksLibraryOfPrimary(report, reports.get(rule.primary)),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
     areCollationsUnchecked: report?.collations === null || (differs && !report?.usedLibraries),
