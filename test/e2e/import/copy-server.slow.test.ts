@@ -157,7 +157,7 @@ describe('up --from postgresql://…', () => {
       unmanaged.start(server);
       await until('the copy streams again', streams, 60_000);
       unmanaged.stop(server);
-      expectSuccess(await cluster.command('cluster', 'finish-import'));
+      expectSuccess(await cluster.command('cluster', 'finish-import', '--yes'));
       expectSuccess(await up);
       expect(await rowsOf({ ...APP, port: cluster.port })).toEqual(rows);
     } finally {

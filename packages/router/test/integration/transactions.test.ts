@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
@@ -157,19 +158,25 @@ describe('a read-only transaction whose replica is lost', () => {
     fixture.topology.set(fullTopology);
   };
 
-  test.each([
-    ['read committed', 'continues', ['SELECT [[4]] T', 'COMMIT [] I']],
-    [
-      'repeatable read',
-      'has lost its snapshot',
-      [expect.stringMatching(/^40001 .*snapshot.* E$/), expect.stringMatching(/^40001 .*snapshot.* I$/)],
-    ],
-  ])('with the same results at %s %s', async (level, _outcome, expected) => {
+  async function loseReplicaAt(level: string) {
     const c = await connectClient(fixture);
     await runStatements(c, [`begin isolation level ${level} read only`, 'savepoint a', 'select i from t order by i']);
     expect(await lastRoute(c)).toMatch(/^n2/);
     await dropReplicaBriefly();
-    expect(await runStatements(c, ['select 4', 'commit'])).toEqual(expected);
+    return c;
+  }
+  const failureFor = (reason: string) => ({ code: '40001', detail: expect.stringContaining(reason) });
+
+  test('with the same results at read committed continues', async () => {
+    const c = await loseReplicaAt('read committed');
+    expect(await runStatements(c, ['select 4', 'commit'])).toEqual(['SELECT [[4]] T', 'COMMIT [] I']);
+  });
+
+  test('with the same results at repeatable read has lost its snapshot', async () => {
+    const c = await loseReplicaAt('repeatable read');
+    await expect(c.query('select 4')).rejects.toMatchObject(failureFor('snapshot'));
+    await expect(c.query('commit')).rejects.toMatchObject(failureFor('snapshot'));
+    expect((await c.query('select 5 as n')).rows).toEqual([{ n: 5 }]);
   });
 
   test('fails with 40001 if the replay returns different results', async () => {
@@ -177,8 +184,10 @@ describe('a read-only transaction whose replica is lost', () => {
     await runStatements(c, ['begin isolation level repeatable read read only', 'select count(*) from t']);
     await other.query('insert into t values (6)');
     await dropReplicaBriefly();
-    expect(await runStatements(c, ['select 4', 'select 5', 'rollback', 'select 6'])).toEqual([
-      expect.stringMatching(/^40001 .*statement 1 .* E$/),
+    const ready = once(c, 'drain');
+    await expect(c.query('select 4')).rejects.toMatchObject(failureFor('statement 1 '));
+    await ready;
+    expect(await runStatements(c, ['select 5', 'rollback', 'select 6'])).toEqual([
       expect.stringMatching(/^40001 .* E$/),
       'ROLLBACK [] I',
       'SELECT [[6]] I',
