@@ -65,10 +65,14 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
-      project('e2e', ['test/{e2e,aged,apps,browser,clients,ledger,migrations,network,suites,twin}/**/*.test.ts'], {
-        exclude: [...SERIAL, TOOLS],
-        timeoutMs: 240_000,
-      }),
+      project(
+        'e2e',
+        ['test/{e2e,aged,apps,browser,clients,cutover,ledger,migrations,network,suites,twin}/**/*.test.ts'],
+        {
+          exclude: [...SERIAL, TOOLS],
+          timeoutMs: 240_000,
+        },
+      ),
       project('e2e-serial', SERIAL, { exclude: [TOOLS], timeoutMs: 240_000, isSerial: true }),
       // One guide's machines occupy two cores, and they detect failures with the product's own timeouts.
       project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),

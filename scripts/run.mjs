@@ -37,6 +37,7 @@ const PROGRAMS = {
     chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     crowd: ['test/crowd/main.ts', 'many clients on few backend connections'],
+    cutover: ['test/cutover/main.ts', "an import's cutover after random faults and changes of the old server"],
     kubernetes: ['test/kubernetes/main.ts', 'the image and the Helm chart on real Kubernetes, under a workload'],
     large: ['test/large/main.ts', 'a large database under writes: replicas, a backup, an export, failovers, a restore'],
     ledger: [

@@ -1,0 +1,98 @@
+// The events of the cutover test, and the scenario that a seed gives. The "source" is the server that is being copied.
+
+import { SeededRandom } from '../../packages/core/test/sim/random.ts';
+
+/** Each of these keeps the copy from connecting to the source until the next `repair`. */
+const FAULTS = ['rotate-password', 'reject-in-hba', 'cut-link'] as const;
+
+/** The events, each with its relative frequency. */
+const WEIGHTS = {
+  'restart-fast': 4,
+  'restart-immediate': 2,
+  failover: 1,
+  /** The new primary lacks WAL that the old one has written. */
+  'failover-lagging': 1,
+  'rotate-password': 2,
+  'reject-in-hba': 1,
+  'cut-link': 1,
+  'kill-import': 2,
+  'change-app-password': 2,
+  'set-time-zone': 2,
+  'set-search-path': 2,
+  'set-custom': 2,
+  'set-for-database': 1,
+} as const;
+
+/** The ways in which an operator stops the writers. */
+const STOPS = [
+  'just-stop',
+  'read-only-system',
+  'read-only-database',
+  'read-only-role',
+  'read-only-all-roles',
+  'nologin',
+  'limit-role',
+  'limit-database',
+  'revoke-connect',
+  'hba',
+  'disallow-connections',
+  'shutdown',
+] as const;
+
+export type SourceEvent = keyof typeof WEIGHTS | 'repair';
+export type Stop = (typeof STOPS)[number];
+
+export interface Scenario {
+  readonly method: 'physical' | 'logical';
+  readonly events: readonly SourceEvent[];
+  readonly stop: Stop;
+  readonly hasDryRun: boolean;
+  /** If false, the copy's role has only REPLICATION and pg_monitor. */
+  readonly isSuperuser: boolean;
+  /** Whether the import is killed once more, after the writers were stopped. */
+  readonly hasLateKill: boolean;
+}
+
+/** Returns true if a fault is still in force after these events. */
+export function isLockedOut(events: readonly SourceEvent[]): boolean {
+  return events.slice(events.lastIndexOf('repair') + 1).some(event => FAULTS.some(fault => fault === event));
+}
+
+/** Returns true if the copy may be unable to follow the source ever again. A failover loses logical slots. */
+export function mayBeLost(method: Scenario['method'], events: readonly SourceEvent[]): boolean {
+  return events.includes('failover-lagging') || (method === 'logical' && events.includes('failover'));
+}
+
+/** Returns true if the scenario has a lasting obstacle. Any other scenario must end in a cutover. */
+export function mayBeRefused({ method, events, stop }: Scenario): boolean {
+  if (isLockedOut(events) || mayBeLost(method, events)) return true;
+  // A logical copy reads every database at the cutover, and does not carry ALTER DATABASE.
+  const isUnreadable = stop === 'shutdown' || stop === 'disallow-connections';
+  return method === 'logical' && (isUnreadable || events.includes('set-for-database'));
+}
+
+export function generateScenario(seed: number): Scenario {
+  const random = new SeededRandom(seed, 0);
+  const choices = Object.entries(WEIGHTS).flatMap(([name, weight]) =>
+    Array<SourceEvent>(weight).fill(name as SourceEvent),
+  );
+  const events: SourceEvent[] = [];
+  for (let remaining = random.int(2, 5); remaining > 0; remaining--) {
+    const event = random.pick(choices);
+    // An import can start again only while it can log in.
+    if (event === 'kill-import' && isLockedOut(events)) events.push('repair');
+    events.push(event);
+  }
+  if (isLockedOut(events) && random.chance(0.7)) events.push('repair');
+  const method = random.chance(0.6) ? 'physical' : 'logical';
+  const [stop, hasDryRun] = [random.pick(STOPS), random.chance(0.5)];
+  // Only a superuser can read custom settings.
+  const isSuperuser = random.chance(0.5) || method === 'logical' || events.includes('set-custom');
+  const scenario = { method, events, stop, hasDryRun, isSuperuser, hasLateKill: false } as const;
+  return { ...scenario, hasLateKill: random.chance(0.25) && stop !== 'shutdown' && !mayBeRefused(scenario) };
+}
+
+export function formatScenario({ method, events, stop, hasDryRun, isSuperuser, hasLateKill }: Scenario): string {
+  const end = [stop, hasLateKill && 'kill-import', hasDryRun && 'dry run'].filter(Boolean);
+  return `${method}${isSuperuser ? '' : ', no superuser'}: ${events.join(', ')}; ${end.join(', ')}`;
+}
