@@ -143,8 +143,7 @@ describe.runIf(has('postgresql-15'))('the cutover', () => {
     expect(stderr).toMatch(/cannot connect to the database shop[^]*EMPTY here: any in the database shop/);
     const admin = new pg.Client((await cluster.command('url')).stdout.trim());
     await admin.connect();
-    for (const remedy of /To undo that here: (.*)\./.exec(stderr)![1]!.split('; '))
-      await admin.query(`begin read write; ${remedy}; commit`);
+    await admin.query(/To undo that here: (.*)\./.exec(stderr)![1]!);
     await admin.end();
     await query('app', cluster.port, 'shop', 'grant insert on marks to app; insert into marks default values');
     expect(await query('app', cluster.port, 'shop', 'show timezone')).toEqual(['Asia/Tokyo']);

@@ -15,7 +15,7 @@ export interface WriteAccess {
 export function listWriteBarriers(before: WriteAccess, copy: WriteAccess): readonly string[] {
   const roles = new Set(copy.roles);
   const known = new Set(before.restrictions.filter(({ isOrdinary }) => isOrdinary).map(({ remedy }) => remedy));
-  return [
+  const remedies = [
     ...copy.restrictions.map(({ remedy }) => remedy).filter(remedy => !known.has(remedy)),
     ...Object.entries(copy.rights).flatMap(([remedy, holders]) => {
       const current = new Set(holders);
@@ -24,4 +24,7 @@ export function listWriteBarriers(before: WriteAccess, copy: WriteAccess): reado
       return losers.map(role => remedy.slice(0, at) + role + remedy.slice(at + 2));
     }),
   ];
+  // The setting may also apply to the session in which the operator runs the remedies.
+  const mayBeReadOnly = remedies.some(remedy => remedy.endsWith('default_transaction_read_only'));
+  return mayBeReadOnly ? ['BEGIN READ WRITE', ...remedies, 'COMMIT'] : remedies;
 }
