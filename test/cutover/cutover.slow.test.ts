@@ -10,7 +10,7 @@ describe.runIf(has('postgresql-15', 'psql'))('the cutover of a copy', () => {
   it.each([
     ['is refused after a rotated password and a restart', 18, { reason: expect.stringContaining('login') }],
     ['is refused after a failover to a replica that lags', 60, { reason: expect.stringContaining('diverged') }],
-    ['has the rows and settings after a kill and a repaired fault', 2, { kind: 'cutover' }],
+    ['names NOLOGIN although a logical copy has started again since', 351, { kind: 'cutover' }],
   ])('%s', async (_, seed, outcome) => {
     expect(await runScenario(generateScenario(seed), UNDERSTUDY_BIN)).toMatchObject(outcome);
   });

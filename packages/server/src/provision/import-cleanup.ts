@@ -67,5 +67,6 @@ export async function findResumableCopy(paths: ClusterPaths): Promise<string | n
 export async function abandonImport(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
   const directory = await findResumableCopy(paths);
   if (directory !== null) await removeMemberDirectory(directory);
+  await rm(paths.importAccess, { force: true });
   await releaseImportSlots(paths, warn);
 }

@@ -254,10 +254,11 @@ export async function importExternalServer(
   void reportPeriodically();
   try {
     let subscriptions = await withImportErrors(displayAddress, () => listSubscriptions(endpoint));
-    // An import that continues may do so after the operator has stopped the writers.
-    const recorded = (await isResumable()) ? await readIfExists(paths.importAccess) : '';
-    const access = recorded || JSON.stringify(await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
-    await writeFileDurably(paths.importAccess, access, 0o600);
+    // An import may continue or start again after the operator has stopped the writers.
+    const recorded = JSON.parse((await readIfExists(paths.importAccess)) || '{}') as Record<string, WriteAccess>;
+    const access =
+      recorded[displayAddress] ?? (await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
+    await writeFileDurably(paths.importAccess, JSON.stringify({ [displayAddress]: access }), 0o600);
     const result = await withImportErrors(displayAddress, copy);
     await releaseImportSlots(paths, onNote);
     // The source's password must not stay in a cluster's directory.
@@ -267,7 +268,7 @@ export async function importExternalServer(
     const areCopied = logicalCopy === null || inspection.source.isSuperuser;
     for (const note of describeSubscriptions(subscriptions, areCopied, result)) onNote(note);
     onNote(describeImportResult(displayAddress, result));
-    const barriers = listWriteBarriers(JSON.parse(access) as WriteAccess, result.writeAccess);
+    const barriers = listWriteBarriers(access, result.writeAccess);
     if (barriers.length > 0)
       onNote(
         `Warning: this cluster has inherited what keeps applications from writing to the old server. To undo that here: ${barriers.join('; ')}`,
