@@ -112,6 +112,14 @@ describe.runIf(has('postgresql-15'))('the cutover', () => {
     expect(await finish()).toMatchObject(refusal('start again'));
   });
 
+  it('of a logical copy says what it cannot check after a restart of the source', async () => {
+    await follow('logical');
+    unmanaged.stop(server);
+    unmanaged.start(server);
+    await until('the dry run passes', async () => (await finish('--dry-run')).code === 0);
+    expect(await finish()).toMatchObject({ code: 0, stderr: expect.stringMatching(/has restarted[^]*snapshot/) });
+  });
+
   it('is refused while the source needs a library that is not installed', async () => {
     await follow();
     await onSource('create extension citext');

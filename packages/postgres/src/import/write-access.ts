@@ -25,7 +25,7 @@ const SERVER_RIGHTS_SQL = `SELECT 'ALTER ROLE %s LOGIN' AS remedy, to_json(ARRAY
   UNION ALL SELECT format('GRANT CONNECT ON DATABASE %I TO %%s', datname), ${holdersSql("SELECT coalesce(datacl, acldefault('d', datdba))", 'CONNECT')}
     FROM ${DATABASES_SQL}`;
 
-const TABLE_RIGHTS_SQL = `SELECT format('in the database %I, GRANT the rights to write to its tables TO %%s', current_database()) AS remedy,
+const TABLE_RIGHTS_SQL = `SELECT format('/* in the database %I, GRANT the rights to write to its tables TO %%s */', current_database()) AS remedy,
   ${holdersSql("SELECT coalesce(relacl, acldefault('r', relowner)) FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't'", 'INSERT')} AS holders`;
 
 /** Leaves out the tables of a database that refuses the connection. Throws the errors of withConnection. */

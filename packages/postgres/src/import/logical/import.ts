@@ -345,7 +345,7 @@ async function followSource(
   // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
   await runStatements(target, ['CHECKPOINT'], context.signal);
   followOptions.onBegin();
-  return await monitor.followUntilCutover(async (copyLastData, signal) => {
+  const result = await monitor.followUntilCutover(async (copyLastData, signal) => {
     const readWriters = async () => {
       const progress: SubscriptionProgress[] = [];
       for (const database of databases) progress.push(await readSubscriptionProgress({ ...source, database }, signal));
@@ -360,4 +360,10 @@ async function followSource(
     const remainingSessions = Math.max(before.sessions, after.sessions);
     return { compare, before: before.progress, after: after.progress, remainingSessions };
   });
+  // The monitor misses a restore if the source has written past its old position before it is reachable again.
+  if (monitor.hasSourceRestarted)
+    context.onNote(
+      'The old server has restarted while the copy followed. A logical copy cannot check that it kept its WAL: if it was restored from a snapshot, this cluster differs from it, and the import must start again',
+    );
+  return result;
 }

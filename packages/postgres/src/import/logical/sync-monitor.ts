@@ -51,6 +51,10 @@ export class SyncMonitor {
   /** The highest position that the source has flushed, or `receded` once it has shown a lower one. */
   #flushedLsn: Lsn | 'receded' = 0n;
   #logOffset: number | null = null;
+  /** The first start time that the source has reported. */
+  #startedAt: string | undefined;
+  /** True once the source has reported another start time. */
+  hasSourceRestarted = false;
 
   constructor(options: SyncMonitorOptions) {
     this.#options = options;
@@ -191,9 +195,10 @@ export class SyncMonitor {
   ): Promise<{ confirmedLsn: Lsn; lagBytes: number; slowestSlot: string | undefined; obstacle: string | null }> {
     const { source, subscriptions, signal } = this.#options;
     const names = subscriptions.flatMap(({ slotName }) => slotName ?? []);
-    const rows = await querySource<'confirmed' | 'flushed'>(
+    const rows = await querySource<'confirmed' | 'flushed' | 'started'>(
       source,
       `SELECT slot_name, pg_current_wal_flush_lsn() AS flushed, coalesce(confirmed_flush_lsn, lsn) AS confirmed, greatest(lsn - confirmed_flush_lsn, 0) AS lag,
+          extract(epoch FROM pg_postmaster_start_time()) AS started,
           (SELECT min(format('%L in %s', gid, database)) FROM pg_prepared_xacts WHERE ${preparedAgeMs} = 0 OR prepared < now() - interval '${preparedAgeMs} ms') AS prepared
         FROM pg_current_wal_lsn() lsn LEFT JOIN pg_replication_slots ON slot_name = ANY ('{${names.join()}}') AND wal_status <> 'lost' ORDER BY 2`,
       signal,
@@ -206,7 +211,8 @@ export class SyncMonitor {
     this.#lostSlot ??= names.find(name => !rows.some(row => row['slot_name'] === name));
     if (this.#lostSlot)
       throw new Obstacle(`has lost the replication slot ${this.#lostSlot}, and with it changes: ${START_AGAIN}`);
-    const { slot_name: slot, flushed, confirmed, lag, prepared } = getFirstRow(rows);
+    const { slot_name: slot, flushed, confirmed, lag, prepared, started } = getFirstRow(rows);
+    this.hasSourceRestarted ||= started !== (this.#startedAt ??= started);
     // A subscription would skip the new commits below the position that it has reached, and confirm the later ones.
     if (this.#flushedLsn !== 'receded')
       this.#flushedLsn = parseLsn(flushed) < this.#flushedLsn ? 'receded' : parseLsn(flushed);
