@@ -62,6 +62,7 @@ const poller = new CatalogPoller({
   mayPoll: () => true,
   idleMs: () => 60_000,
   onUpdate: () => cache.renewSnapshot(),
+  onNewStatefulCode: () => undefined,
   onReadability: failure => {
     throw failure;
   },

@@ -77,6 +77,7 @@ export class ProxyServer {
     router: Router;
     readonly verifiers: ScramVerifierStore;
     readonly acceptor: ClientAcceptor;
+    readonly peerHandler: WorkerPeerHandler;
   } | null = null;
 
   constructor(
@@ -126,6 +127,7 @@ export class ProxyServer {
         stats: this.#stats,
         statements: this.statements,
         worker: this.#worker,
+        notifyProxies: notification => this.#peers.notify(notification),
         signalClient: async (processId, signal) =>
           (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
         tables: {
@@ -169,18 +171,17 @@ export class ProxyServer {
       { noDelay: true, pauseOnConnect: true },
       socket => void this.#serve(closeIfPeerIsLost(socket)),
     );
-    this.#components = { server, router, verifiers, acceptor };
-    this.#worker.setPeerHandler(
-      new WorkerPeerHandler(
-        this.#clients,
-        () => router.context,
-        adminConsole,
-        acceptor,
-        this.#peers,
-        this.askClients,
-        this.#limit,
-      ),
+    const peerHandler = new WorkerPeerHandler(
+      this.#clients,
+      () => router.context,
+      adminConsole,
+      acceptor,
+      this.#peers,
+      this.askClients,
+      this.#limit,
     );
+    this.#components = { server, router, verifiers, acceptor, peerHandler };
+    this.#worker.setPeerHandler(peerHandler);
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
     await new Promise<void>((resolve, reject) => {
@@ -227,6 +228,7 @@ export class ProxyServer {
       cancel: key => this.#clients.cancelLocal(key),
       signal: async (processId, signal) => this.#clients.signalLocal(processId, signal),
       ask: this.askClients,
+      notify: notification => this.#components?.peerHandler.handleNotification(notification),
     });
     // The sockets include those of clients that are still logging in.
     await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0).finally(stopServingPeers);
@@ -412,6 +414,10 @@ export class ProxyServer {
       cancel: key => this.#clients.cancel(key),
       signal: (processId, signal) => this.#clients.signal(processId, signal),
       ask: this.askClients,
+      notify: notification => {
+        this.#components?.peerHandler.handleNotification(notification);
+        this.#worker.broadcast(notification);
+      },
     });
   }
 

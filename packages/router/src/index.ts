@@ -40,7 +40,12 @@ export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { SharedProbes } from './freshness/shared-probes.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
 export type { ClientSignal } from './frontend/session-context.ts';
-export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
+export {
+  type ExplainRequest,
+  type RouterNotification,
+  type RouterPeerMessage,
+  type SessionContext,
+} from './frontend/session-context.ts';
 export { toStartupFailure } from './frontend/session-startup.ts';
 export { type RouterOptions } from './options.ts';
 export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';

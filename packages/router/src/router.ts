@@ -74,6 +74,7 @@ export interface RouterDependencies {
   /** Produces the results of `SHOW understudy.<table>`. */
   readonly tables: SessionContext['adminTables'];
   readonly signalClient: SessionContext['signalClient'];
+  readonly notifyProxies: SessionContext['peers']['broadcast'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
@@ -91,6 +92,7 @@ export class Router {
 
   constructor({
     signalClient,
+    notifyProxies,
     options,
     topologySource,
     parser,
@@ -152,7 +154,12 @@ export class Router {
       commitVisibility: new CommitVisibility(positions),
       stats,
       statementSampler: statements,
-      peers: worker,
+      peers: {
+        broadcast: notification => {
+          worker.broadcast(notification);
+          return notifyProxies(notification);
+        },
+      },
       onEvent,
       databases: new DatabaseRegistry(
         options,
@@ -161,6 +168,7 @@ export class Router {
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
         (database, digest) => worker.broadcast({ kind: 'catalog-polled', database, digest }),
+        (database, sinceMs) => pools.invalidateConnectionsTo(database, sinceMs),
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),

@@ -475,7 +475,7 @@ export const SETTINGS_TABLE = {
     default: [],
     scope: 'routers',
     description:
-      'The other proxies behind the same load balancer, as host or host:port, to which requests to cancel a statement are passed on. A name stands for all its addresses, and the list may include this proxy. Proxies that use etcd find each other without it.',
+      'The other proxies behind the same load balancer, as host or host:port, to which cancel requests and schema changes are passed on. A name stands for all its addresses, and the list may include this proxy. Proxies that use etcd find each other without it.',
   },
   'proxy.trustedProxies': {
     type: 'networks',

@@ -9,7 +9,7 @@
 
 import { createHash, pbkdf2Sync } from 'node:crypto';
 import type { Socket } from 'node:net';
-import type { ClientSignal } from '@understudy/router';
+import type { ClientSignal, RouterNotification } from '@understudy/router';
 import type { ClientsRequest } from '../activity/sources.ts';
 
 /** Has the form of an SSLRequest, with a code that PostgreSQL does not use. */
@@ -27,7 +27,8 @@ export const STOPPING = { kind: 'stopping' } as const;
 export type PeerRequest =
   /** `secret` is in base64. */
   | { readonly kind: 'cancel'; readonly processId: number; readonly secret: string }
-  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
+  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null }
+  | RouterNotification;
 
 /** Members send this too. Its answer has a `response` instead of a `user`. */
 export interface PeerClientsRequest {
@@ -42,6 +43,12 @@ export function isKnownRequest(request: PeerRequest | PeerClientsRequest | Clien
       return Number.isInteger(request.processId) && typeof request.secret === 'string';
     case 'signal':
       return Number.isInteger(request.processId) && [null, 'cancel', 'terminate'].includes(request.signal);
+    case 'definition-changed':
+      return typeof request.database === 'string' && ['plain-tables', 'stateless', 'any'].includes(request.change);
+    case 'prepared':
+      return typeof request.name === 'string' && typeof request.hasChangedCatalog === 'boolean';
+    case 'close-idle':
+      return typeof request.database === 'string';
     case 'clients':
       return Number.isInteger(request.request?.workerIndex) && isKnownRequest(request.request);
     case 'list-backends':

@@ -1,4 +1,5 @@
 // Passes cancel requests and signals on to the other proxies, because a load balancer may send them to any proxy.
+// Also tells them of schema changes.
 //
 // Anybody can send a cancel request without logging in. All requests to one peer therefore share one connection, and
 // each peer has its own limit, so that a lost peer holds up no request for another.
@@ -7,6 +8,7 @@ import { lookup } from 'node:dns/promises';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { type Address, formatAddress, parseAddress } from '@understudy/core/routing';
+import type { RouterNotification } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { PeerAddress, ProxyOptions } from '../options.ts';
 import type { WorkerContext } from '../workers/worker-context.ts';
@@ -18,6 +20,8 @@ import { type PeerClients, servePeer } from './serve-peer.ts';
 const INCOMING_IDLE_TIMEOUT_MS = 30_000;
 /** How long the addresses of a configured name are reused, and how often a stopping proxy looks for new peers. */
 const ADDRESS_TTL_MS = 1_000;
+/** How long a schema change waits for a peer. */
+const NOTIFY_TIMEOUT_MS = 1_000;
 const WARNING_INTERVAL_MS = 60_000;
 const MAX_PEERS = 256;
 /** Logins need the queue between the workers too, so unknown cancel keys must not fill it. */
@@ -37,7 +41,9 @@ export class ProxyPeers {
   readonly #stoppingPeers = new Set<PeerLink>();
   readonly #lookups = new Map<string, { expiresAtMs: number; readonly addresses: Promise<readonly Address[]> }>();
   #relayedCount = 0;
-  #warnedAtMs = Number.NEGATIVE_INFINITY;
+  /** The peers and name lookups that have timed out. No notification waits for them until they have answered again. */
+  readonly #unresponsive = new Set<string>();
+  readonly #warnedAtMs = new Map<string, number>();
 
   constructor(options: PeerOptions, worker: Pick<WorkerContext, 'request'>, onWarning: (message: string) => void) {
     this.#options = options;
@@ -59,6 +65,40 @@ export class ProxyPeers {
       this.askStoppingPeers(request),
       this.#askThroughOtherWorkers(request),
     ]).catch((error: Error) => this.#warn(error.message));
+  }
+
+  /** Resolves when each peer has applied the notification, failed or timed out. Stopping peers are not awaited. */
+  async notify(notification: RouterNotification): Promise<void> {
+    void Promise.allSettled([this.askStoppingPeers(notification), this.#askThroughOtherWorkers(notification)]);
+    const send = ([name, address]: readonly [string, Address]) =>
+      this.#awaitIfResponsive(name, this.#getLink(name, address).ask(notification));
+    const lists = this.#listPeers().map(async (peers, i) => {
+      const sent = peers.then(found => found.map(send));
+      await Promise.all((await this.#awaitIfResponsive(`the address of ${this.#options.peers[i - 1]}`, sent)) ?? []);
+    });
+    await Promise.all(lists);
+  }
+
+  /** Resolves to null if `work` fails or is not awaited. */
+  #awaitIfResponsive<T>(name: string, work: Promise<T>): Promise<T | null> {
+    const warn = (reason: string): null => this.#warn(`${name}: ${reason}`, 'a schema change');
+    return new Promise(resolve => {
+      const onTimeout = (): void => {
+        if (this.#unresponsive.size >= 2 * MAX_PEERS) this.#unresponsive.clear();
+        this.#unresponsive.add(name);
+        resolve(warn('it did not answer in time'));
+      };
+      const timer = this.#unresponsive.has(name) ? void resolve(null) : setTimeout(onTimeout, NOTIFY_TIMEOUT_MS);
+      void work
+        .then(
+          result => {
+            this.#unresponsive.delete(name);
+            resolve(result);
+          },
+          (error: Error) => resolve(warn(error.message)),
+        )
+        .finally(() => clearTimeout(timer));
+    });
   }
 
   /** Returns the peers as sources for the list of clients. A name that does not resolve is a source that fails. */
@@ -85,7 +125,7 @@ export class ProxyPeers {
   /** Like `ask`, but only for the stopping peers that have connected to this worker. */
   askStoppingPeers(request: PeerRequest): Answer {
     return findRole([...this.#stoppingPeers].map(link => link.ask(request))).catch((error: Error) =>
-      this.#warn(`a stopping proxy: ${error.message}`),
+      this.#warn(`a stopping proxy: ${error.message}`, 'processId' in request ? undefined : 'a schema change'),
     );
   }
 
@@ -184,10 +224,10 @@ export class ProxyPeers {
     this.#lookups.clear();
   }
 
-  #warn(reason: string): null {
-    if (performance.now() - this.#warnedAtMs < WARNING_INTERVAL_MS) return null;
-    this.#warnedAtMs = performance.now();
-    this.#onWarning(`a request to cancel a statement was not passed on to every other proxy (${reason})`);
+  #warn(reason: string, what = 'a request to cancel a statement'): null {
+    if (performance.now() - (this.#warnedAtMs.get(what) ?? Number.NEGATIVE_INFINITY) < WARNING_INTERVAL_MS) return null;
+    this.#warnedAtMs.set(what, performance.now());
+    this.#onWarning(`${what} was not passed on to every other proxy (${reason})`);
     return null;
   }
 }

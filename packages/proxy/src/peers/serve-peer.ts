@@ -2,6 +2,7 @@
 
 import type { Socket } from 'node:net';
 import { createSecureContext, TLSSocket, type TlsOptions } from 'node:tls';
+import type { RouterNotification } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { ClientRegistry } from '../client-registry.ts';
 import type { ProxyOptions } from '../options.ts';
@@ -47,7 +48,8 @@ export function authenticatePeer(
   });
 }
 
-export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'> & Pick<RouterSource, 'ask'>;
+export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'> &
+  Pick<RouterSource, 'ask'> & { notify(notification: RouterNotification): void };
 
 /**
  * Answers each signal with the role of the client that it names, or with null if this proxy has no such client. If the
@@ -64,6 +66,11 @@ export function servePeer(socket: Socket, clients: PeerClients, onStopping: () =
         return { user: await clients.signal(request.processId, request.signal) };
       case 'clients':
         return { response: await clients.ask(request.request) };
+      case 'definition-changed':
+      case 'prepared':
+      case 'close-idle':
+        clients.notify(request);
+        return {};
       default:
         throw new Error('the peer has sent no request');
     }

@@ -133,6 +133,8 @@ export interface BackendConnectionPool {
    * connection back.
    */
   readonly lanesMustReleaseConnection: boolean;
+  /** Returns false if the pool will close the connection when it is released. */
+  isReusable(connection: BackendConnection): boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
   /** True if clients are waiting for a connection of this pool, or for the room that one takes. */

@@ -68,6 +68,8 @@ export interface CatalogPollerOptions {
   readonly idleMs: () => number;
   /** Called after the copy of the catalog has changed. */
   readonly onUpdate: () => void;
+  /** Called with the start of the previous poll (monotonic clock) if new code can leave state on a backend. */
+  readonly onNewStatefulCode: (sinceMs: number) => void;
   /** Tells the other workers what a poll of the primary has found. */
   readonly announcePoll?: (digest: string) => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
@@ -497,6 +499,7 @@ export class CatalogPoller {
   async #readChanges(connection: BackendConnection): Promise<boolean> {
     const beganAtMs = performance.now();
     let hasSeenChange = false;
+    let changedIds: readonly string[];
     const reader = readCatalogChanges(this.#index, hasChanged => {
       this.#scanDurationMs = performance.now() - beganAtMs;
       this.#nextPollAtMs = performance.now() + this.#scanDurationMs;
@@ -506,7 +509,7 @@ export class CatalogPoller {
       let step = reader.next();
       while (!step.done) step = reader.next(await this.#queryValue(connection, step.value));
       if (step.value === null || this.#stopped) return false;
-      this.#index.apply(step.value);
+      changedIds = this.#index.apply(step.value);
       const parts = [...step.value.fingerprint].map(part => JSON.stringify(part));
       this.#digest = hash('sha256', parts.sort().join());
     } catch (error) {
@@ -515,6 +518,8 @@ export class CatalogPoller {
       throw error;
     }
     this.renewGraph(this.#index);
+    // A statement may have run that code before the router heard of the change, and then no audit followed it.
+    if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#primaryPolledAtMs);
     return true;
   }
 

@@ -75,6 +75,7 @@ export class DatabaseRegistry {
   readonly #getConnections: (server: ServerAddress) => CatalogConnections;
   readonly #warn: (message: string) => void;
   readonly #announcePoll: (database: string, digest: string) => void;
+  readonly #onNewStatefulCode: (database: string, sinceMs: number) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
   #functionOptions: string;
@@ -101,7 +102,9 @@ export class DatabaseRegistry {
     getConnections: (server: ServerAddress) => CatalogConnections,
     warn: (message: string) => void,
     announcePoll: (database: string, digest: string) => void,
+    onNewStatefulCode: (database: string, sinceMs: number) => void,
   ) {
+    this.#onNewStatefulCode = onNewStatefulCode;
     this.#announcePoll = announcePoll;
     this.#warn = warn;
     this.#options = options;
@@ -185,6 +188,7 @@ export class DatabaseRegistry {
           classifier.invalidate();
         }
       },
+      onNewStatefulCode: sinceMs => this.#onNewStatefulCode(name, sinceMs),
       announcePoll: digest => this.#announcePoll(name, digest),
       onReadability: failure =>
         this.#warn(

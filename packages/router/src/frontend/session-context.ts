@@ -48,10 +48,14 @@ export interface ExplainRequest {
 
 /** A message from one router to the routers in the other workers of the same proxy. */
 export type RouterPeerMessage =
+  | RouterNotification
+  /** A worker has just found this digest of the database's catalog on the primary. */
+  | { readonly kind: 'catalog-polled'; readonly database: string; readonly digest: string };
+
+/** A message from one router to all others, also those of other proxies. */
+export type RouterNotification =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string; readonly change: SchemaChange }
-  /** A worker has just found this digest of the database's catalog on the primary. */
-  | { readonly kind: 'catalog-polled'; readonly database: string; readonly digest: string }
   /**
    * A transaction was prepared for two-phase commit under `name`, and any client may now commit it. `hasChangedCatalog`
    * is true if the transaction ran DDL, which takes effect with that commit.
@@ -94,8 +98,8 @@ export interface SessionContext {
   readonly garbageCollector: GarbageCollector;
   readonly uploads: UploadGate;
   readonly snapshotHolders: SnapshotHolders;
-  /** The routers of the other workers. */
-  readonly peers: { broadcast(message: RouterPeerMessage): void };
+  /** The other routers. `broadcast` resolves when the other proxies have the message, or after a timeout. */
+  readonly peers: { broadcast(notification: RouterNotification): Promise<void> };
 }
 
 export type ClientSignal = 'cancel' | 'terminate';

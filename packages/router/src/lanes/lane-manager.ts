@@ -258,8 +258,8 @@ export class MultiplexedLaneManager {
   }
 
   /**
-   * Evicts reads that are queued behind a slow one, and marks lanes older than `serverLifetimeMs` as closing. Releases
-   * the connection of an empty lane if the lane has been idle too long or the pool needs the connection.
+   * Evicts reads that are queued behind a slow one, and marks expired or invalidated lanes as closing. Releases the
+   * connection of an empty lane if the lane is closing or has been idle too long, or if the pool needs the connection.
    */
   #sweep(): void {
     const now = performance.now();
@@ -268,8 +268,10 @@ export class MultiplexedLaneManager {
         lane.roundTripMs = this.#getRoundTripMs(lane.connection.member);
         lane.evictReadsIfStalled(now);
         if (lane.connection.isLost) continue;
-        if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.isClosing = true;
-        const isKept = now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !lane.connection.pool?.isExhausted;
+        const { openedAtMs, pool } = lane.connection;
+        if (now - openedAtMs > this.#options.serverLifetimeMs || pool?.isReusable(lane.connection) === false)
+          lane.isClosing = true;
+        const isKept = now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !lane.isClosing && !pool?.isExhausted;
         if (lane.inFlightCount > 0 || isKept) continue;
         this.#drop(lane, group);
         this.#pools.release(lane.connection);

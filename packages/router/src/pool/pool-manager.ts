@@ -241,8 +241,9 @@ export class PoolManager {
    * block these statements. Busy connections are marked because some become unused a moment later, such as those shared
    * by multiplexed reads and those being cleaned after their client left.
    */
-  invalidateConnectionsTo(database: string): void {
-    for (const pool of this.#pools.values()) if (pool.key.user.database === database) pool.invalidateConnections();
+  invalidateConnectionsTo(database: string, usedSinceMs?: number): void {
+    for (const pool of this.#pools.values())
+      if (pool.key.user.database === database) pool.invalidateConnections(usedSinceMs);
   }
 
   /** Connection counts of each pool, without user and database names. */

@@ -662,10 +662,17 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * Ensures that no currently open connection is handed out again. Used, among other cases, when a connection closes
    * unexpectedly: the backends of a dying server exit one by one, so a request sent to one that is still running would
    * be lost too. Only a new connection proves that the server is alive.
+   *
+   * Connections that have been idle since before `usedSinceMs` (monotonic clock) are kept.
    */
-  invalidateConnections(): void {
-    this.#reusableConnections = new WeakSet();
-    for (const idle of this.#idle.all.slice()) this.#closeIdle(idle);
+  invalidateConnections(usedSinceMs: number = Number.NEGATIVE_INFINITY): void {
+    const kept = this.#idle.all.filter(idle => idle.idleSinceMs < usedSinceMs && this.isReusable(idle));
+    this.#reusableConnections = new WeakSet(kept);
+    for (const idle of this.#idle.all.slice()) if (!this.isReusable(idle)) this.#closeIdle(idle);
+  }
+
+  isReusable(connection: BackendConnection): boolean {
+    return this.#reusableConnections.has(connection);
   }
 
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean, wasRunning: boolean): void {

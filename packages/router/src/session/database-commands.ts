@@ -41,5 +41,5 @@ export function afterDatabaseCommand(context: SessionContext, { reason }: Statem
 function closeConnectionsTo({ pools, databases, peers }: SessionContext, database: string): void {
   pools.invalidateConnectionsTo(database);
   databases.closeCatalogConnection(database);
-  peers.broadcast({ kind: 'close-idle', database });
+  void peers.broadcast({ kind: 'close-idle', database });
 }

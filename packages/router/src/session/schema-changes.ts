@@ -1,4 +1,4 @@
-// Reports a session's DDL to the catalog caches of all workers when it commits. DDL that fails or is rolled back is not
+// Reports a session's DDL to the catalog caches of all routers when it commits. DDL that fails or is rolled back is not
 // reported, because a report sends the reads of all clients to the primary until the catalog has been checked.
 // The same holds for a statement that has changed no definition, which the backend's statistics show.
 
@@ -87,7 +87,7 @@ export class SchemaChangeTracker {
     const causesPoll = this.unconfirmed === 'any' || !catalog.hasPostponedPoll;
     if (causesPoll && status === 'I' && inFlight.size === 0 && entry.connection.role === 'primary')
       client.setHeld(true);
-    else this.#announce(this.unconfirmed);
+    else void this.#announce(this.unconfirmed);
   }
 
   /** Asks the idle backend whether it has changed the catalog, and reports the change unless the answer is no. */
@@ -95,7 +95,7 @@ export class SchemaChangeTracker {
     const { client, catalog } = this.#components;
     const rows = await connection.query(CATALOG_CHANGE_COUNT_QUERY).catch(() => null);
     const count = rows?.[0]?.[0] ?? null;
-    if (catalog.recordChangeCount(count && `${connection.member} ${count}`, change)) this.#announce(change);
+    if (catalog.recordChangeCount(count && `${connection.member} ${count}`, change)) await this.#announce(change);
     this.unconfirmed = null;
     client.setHeld(false);
   }
@@ -135,14 +135,14 @@ export class SchemaChangeTracker {
     if (status === 'I') this.#pending.endTransaction(false);
   }
 
-  #announce(committed: SchemaChange): void {
+  #announce(committed: SchemaChange): Promise<void> {
     const { context, database, catalog } = this.#components;
     const change = catalog.lookup.hasEventTriggers ? 'any' : committed;
     this.unconfirmed = null;
     this.#announcedAtMs = performance.now();
     context.positions.recordSchemaChange();
     context.databases.onSchemaChange(database, change);
-    context.peers.broadcast({ kind: 'definition-changed', database, change });
+    return context.peers.broadcast({ kind: 'definition-changed', database, change });
   }
 
   #report(outcome: DdlOutcome): void {
@@ -151,7 +151,7 @@ export class SchemaChangeTracker {
     if (outcome.kind === 'committed')
       this.unconfirmed = (this.unconfirmed ?? outcome.change) === outcome.change ? outcome.change : 'any';
     else if (databases.recordPreparedTransaction(outcome.name, outcome.hasDdl))
-      peers.broadcast({ kind: 'prepared', name: outcome.name, hasChangedCatalog: outcome.hasDdl });
+      void peers.broadcast({ kind: 'prepared', name: outcome.name, hasChangedCatalog: outcome.hasDdl });
   }
 }
 

@@ -9,6 +9,7 @@ test('waiting repeatedly on a stopped poller does not starve the event loop', as
     mayPoll: () => true,
     idleMs: () => 60_000,
     onUpdate: () => undefined,
+    onNewStatefulCode: () => undefined,
     onReadability: () => undefined,
   });
   poller.stop();
@@ -26,6 +27,7 @@ test('reads wait longer for the first poll, but only shortly after it began', ()
     mayPoll: () => true,
     idleMs: () => 60_000,
     onUpdate: () => undefined,
+    onNewStatefulCode: () => undefined,
     onReadability: () => undefined,
   });
   poller.recordUse([]);

@@ -91,6 +91,12 @@ export class CatalogGraph {
     return this.#effects.getFlags(toKey(role, id, path));
   }
 
+  /** Returns true if using the object may leave state on a backend after the transaction, for any role. */
+  mayLeaveState(id: string): boolean {
+    const flags = this.getFlags(UNRESTRICTED_ROLE, id);
+    return !['nothing', 'transaction'].includes(findWorstSideEffect(flag => (flags & flag) !== 0));
+  }
+
   getEffects(role: number, id: string, path: SearchPathId): TransitiveEffects {
     const flags = this.getFlags(role, id, path);
     if (flags === 0) return NO_EFFECTS;

@@ -145,8 +145,42 @@ export class CatalogIndex {
     return this.#globalEdges.keys();
   }
 
-  /** Replaces the changed parts. Any `CatalogSnapshot` of this index is invalid afterwards. */
-  apply({ fingerprint, changedParts, access, global, objects, analyses }: CatalogChanges): void {
+  /**
+   * Replaces the changed parts, and returns the IDs of the objects that are new or have another definition. The first
+   * load returns none. Any `CatalogSnapshot` of this index is invalid afterwards.
+   */
+  apply(changes: CatalogChanges): readonly string[] {
+    const before = this.fingerprint.size === 0 ? null : new Set(this.#listDefinitions(changes).keys());
+    this.#replaceParts(changes);
+    if (before === null) return [];
+    return [...this.#listDefinitions(changes)].flatMap(([definition, id]) => (before.has(definition) ? [] : id));
+  }
+
+  /** Maps a text for each definition in the changed parts to its object's ID. Temporary objects are left out. */
+  #listDefinitions({ changedParts, global }: CatalogChanges): Map<string, string> {
+    const definitions = new Map<string, string>();
+    const add = (id: string, object?: NamedObject): void => {
+      if (object !== undefined && this.access.getSchemaName(object.schema) === null) return;
+      const facts = [
+        object?.schema,
+        object?.name,
+        this.functions.get(id)?.version,
+        this.getDependencies(id).toSorted(),
+      ];
+      definitions.set(`${id} ${facts.join(' ')}`, id);
+    };
+    for (const range of changedParts)
+      for (const id of this.#idsByRange.get(range) ?? []) {
+        add(id, this.findObject(id));
+        if (id.startsWith('r')) add(`w${id.slice(1)}`, this.findObject(id));
+      }
+    if (global === null) return definitions;
+    for (const operator of this.operators.values()) add(operator.id, operator);
+    for (const id of this.#globalEdges.keys()) add(id, this.findObject(id));
+    return definitions;
+  }
+
+  #replaceParts({ fingerprint, changedParts, access, global, objects, analyses }: CatalogChanges): void {
     this.fingerprint = fingerprint;
     if (access !== null) this.access = new RoleAccess(access);
     if (global !== null) this.#replaceGlobalRows(global);
