@@ -168,7 +168,7 @@ export class Router {
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
         (database, digest) => worker.broadcast({ kind: 'catalog-polled', database, digest }),
-        (database, sinceMs) => pools.invalidateConnectionsTo(database, sinceMs),
+        (database, sinceMs) => pools.retireConnectionsUsedSince(database, sinceMs),
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),

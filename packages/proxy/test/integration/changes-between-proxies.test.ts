@@ -87,6 +87,17 @@ test.each([
   expect(await queryInWrite(await connectClient(serving), STATE_SQL)).toEqual({ role: 'postgres', tenant: null });
 });
 
+test('a client keeps its sequence values across a migration that defines code with state', async () => {
+  await sql(serving.primary, 'CREATE SEQUENCE ids');
+  const migration = await connectClient(serving);
+  await migration.query(define('unused', SET_TENANT));
+  const client = await connectAfterPoll();
+  await client.query("SELECT nextval('ids')");
+  await migration.query(define('unused', `${SET_TENANT} NULL;`));
+  await migration.query('SELECT count(*) FROM visits');
+  expect((await client.query('SELECT lastval()::int')).rows).toEqual([{ lastval: 1 }]);
+});
+
 test('new code without state closes no backend', async () => {
   const client = await connectAfterPoll();
   const listBackends = () =>

@@ -225,6 +225,10 @@ class Connection implements FrameHandler {
   #lender: BackendConnectionOwner | null = null;
   /** Time at which the connection was last returned to its pool. */
   idleSinceMs = 0;
+  /** No session other than `leftovers.lastSession` has used the connection after this time (monotonic clock). */
+  sharedUntilMs: number = Number.NEGATIVE_INFINITY;
+  /** True if only the owner of its sequence values may check the connection out. */
+  isPrivate = false;
   /** True from checkout until the session's first ReadyForQuery on this connection. */
   isAwaitingFirstResponse = true;
   /** True if the backend has begun a response that its ReadyForQuery has not ended. Errors do not count. */
@@ -390,7 +394,13 @@ class Connection implements FrameHandler {
 
   /** Updates {@link leftovers}. */
   record(event: LeftoverEvent): void {
+    const { lastSession } = this.leftovers;
     this.leftovers = applyLeftoverEvent(this.leftovers, event);
+    if (lastSession !== null && lastSession !== this.leftovers.lastSession) this.sharedUntilMs = this.idleSinceMs;
+  }
+
+  makePrivate(): void {
+    this.isPrivate = true;
   }
 
   /** Records the settings that the backend has accepted or reported. */

@@ -241,9 +241,14 @@ export class PoolManager {
    * block these statements. Busy connections are marked because some become unused a moment later, such as those shared
    * by multiplexed reads and those being cleaned after their client left.
    */
-  invalidateConnectionsTo(database: string, usedSinceMs?: number): void {
+  invalidateConnectionsTo(database: string): void {
+    for (const pool of this.#pools.values()) if (pool.key.user.database === database) pool.invalidateConnections();
+  }
+
+  /** See `BackendPool.retireConnectionsUsedSince`. */
+  retireConnectionsUsedSince(database: string, sinceMs: number): void {
     for (const pool of this.#pools.values())
-      if (pool.key.user.database === database) pool.invalidateConnections(usedSinceMs);
+      if (pool.key.user.database === database) pool.retireConnectionsUsedSince(sinceMs);
   }
 
   /** Connection counts of each pool, without user and database names. */

@@ -101,6 +101,9 @@ const REVOKED_LOGIN_WAIT_MS = 1_000;
 const REVOKED_LOGIN_PIN_WAIT_MS = 5_000;
 /** After its queue has stalled, a privileged role uses its reserved slots without a further wait for this long. */
 const RESERVED_SLOTS_MS = 10_000;
+/** A retired connection stays with its only user until it has been idle for this long. */
+const PRIVATE_IDLE_MS = 2_000;
+const MAX_PRIVATE_MS = 10_000;
 const TOO_MANY_CONNECTIONS = '53300';
 
 /** The field of an error that names the C function which raised it. Unlike the message, it is never translated. */
@@ -300,6 +303,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
+    if (connection.isPrivate && connection.leftovers.sequenceOwner !== criteria.session) return false;
     return this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 
@@ -662,13 +666,36 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * Ensures that no currently open connection is handed out again. Used, among other cases, when a connection closes
    * unexpectedly: the backends of a dying server exit one by one, so a request sent to one that is still running would
    * be lost too. Only a new connection proves that the server is alive.
-   *
-   * Connections that have been idle since before `usedSinceMs` (monotonic clock) are kept.
    */
-  invalidateConnections(usedSinceMs: number = Number.NEGATIVE_INFINITY): void {
-    const kept = this.#idle.all.filter(idle => idle.idleSinceMs < usedSinceMs && this.isReusable(idle));
-    this.#reusableConnections = new WeakSet(kept);
-    for (const idle of this.#idle.all.slice()) if (!this.isReusable(idle)) this.#closeIdle(idle);
+  invalidateConnections(): void {
+    this.#reusableConnections = new WeakSet();
+    for (const idle of this.#idle.all.slice()) this.#closeIdle(idle);
+  }
+
+  /**
+   * Closes the connections that may have unknown state from a use after `sinceMs` (monotonic clock), each when it is
+   * released. If only one session has used a connection meanwhile, any state is its own. That session keeps the
+   * connection until it pauses, because it may be about to call currval().
+   */
+  retireConnectionsUsedSince(sinceMs: number): void {
+    for (const [connection, { state }] of [...this.#states.records]) {
+      if (connection instanceof AbortController || (state === 'idle' && connection.idleSinceMs < sinceMs)) continue;
+      if (connection.isPrivate) continue;
+      connection.makePrivate();
+      const endMs = performance.now() + MAX_PRIVATE_MS;
+      const review = (): void => {
+        const isIdle = this.#states.records.get(connection)?.state === 'idle';
+        const isNeeded =
+          connection.sharedUntilMs < sinceMs &&
+          connection.leftovers.sequenceOwner === connection.leftovers.lastSession &&
+          !hasNoSequenceOwner(connection) &&
+          performance.now() < Math.min(endMs, isIdle ? connection.idleSinceMs + PRIVATE_IDLE_MS : endMs);
+        if (isNeeded) return void setTimeout(review, PRIVATE_IDLE_MS / 10).unref();
+        this.#reusableConnections.delete(connection);
+        this.#closeIdle(connection);
+      };
+      review();
+    }
   }
 
   isReusable(connection: BackendConnection): boolean {
