@@ -205,6 +205,12 @@ export const ERROR_CATALOG = {
     exit: 'refused',
   },
   'intent-refused': { message: '{why}', action: 'Nothing was touched. See `understudy status`.', exit: 'refused' },
+  'other-primary': {
+    message: 'The {kind} did not end with {wanted}: {primary} is the primary.',
+    action:
+      'The cluster takes writes, and `understudy events` shows the election. Once `understudy status` is healthy, run `understudy switchover` with `--to`. Then repeat `understudy machine move`, if that was the command.',
+    exit: 'error',
+  },
   'standby-cluster': {
     message: 'This is a standby cluster of {source}: it has no primary, so there is no {what}.',
     action: 'To turn it into a cluster with its own primary, run `understudy standby promote`. Nothing was touched.',
@@ -415,6 +421,12 @@ export const ERROR_CATALOG = {
   'supervisor-failed': {
     message: 'Understudy stopped before the cluster was healthy: {why}.',
     action: 'See {log}.',
+    exit: 'error',
+  },
+  'child-cannot-restart': {
+    message: '{why}.',
+    action:
+      'Start this service again, unless systemd or Kubernetes does. It has not stopped PostgreSQL, and takes over a server that is running.',
     exit: 'error',
   },
   'foreign-data': {

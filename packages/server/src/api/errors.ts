@@ -12,6 +12,7 @@ const STATUS_OVERRIDES: Partial<Record<ErrorCode, HttpErrorStatus>> = {
   'no-such-path': 404,
   'unknown-member': 404,
   'no-such-chapter': 404,
+  'other-primary': 409,
   'internal-error': 500,
 };
 

@@ -14,6 +14,7 @@ import {
 import type { OperationPlan } from '@understudy/core/failover';
 import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
+import type { StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext } from './context.ts';
 import { probeLibraries } from './library-probe.ts';
@@ -38,8 +39,22 @@ export class PrimaryChanger {
     this.#unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
   }
 
-  /** Makes another member the primary. Throws the errors of `checkOperation`, `intent-refused` or `timed-out`. */
+  /** Like `runElection`, but also throws `other-primary` if the winner is not what the request asks for. */
   async run(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
+    const { kind, to } = request;
+    const from = this.#context.state.rule?.primary;
+    const result = await this.runElection(request, timeoutMs);
+    // A failover that names nobody only asks for a working primary, which may be the old one.
+    const isAsRequested = to === null ? kind === 'failover' || result.member !== from : result.member === to;
+    if (isAsRequested) return result;
+    throw new UnderstudyError('other-primary', { kind, wanted: to ?? 'a replica', primary: result.member! });
+  }
+
+  /**
+   * Has a primary elected. The election prefers `request.to`, but does not leave the cluster without a primary for its
+   * sake. Throws the errors of `checkOperation`, `intent-refused` or `timed-out`.
+   */
+  async runElection(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     if (request.kind === 'failover') return await this.#submitAndWait(request, timeoutMs);
     // The request names the chosen target even if the operator did not. The election could otherwise prefer another.
     const { member: to } = await this.planSwitchover(request);
@@ -101,11 +116,10 @@ export class PrimaryChanger {
       () => this.withdrawIntent(id),
     );
     if (outcome?.kind === 'intent-refused') throw new UnderstudyError('intent-refused', { why: outcome.message });
-    await context.waitUntil(
-      () => context.status.primary !== null && context.status.verdict !== 'no-primary',
-      'The opening of the new primary for writes',
-      timeoutMs,
-    );
+    // The event may arrive before the state, which then still names the old primary.
+    const isOpen = ({ primary, term, verdict }: StatusDocument): boolean =>
+      (term ?? 0) > fromTerm && primary !== null && verdict !== 'no-primary';
+    await context.waitUntil(() => isOpen(context.status), 'The opening of the new primary for writes', timeoutMs);
     const { primary, term } = context.status;
     const message = `The ${request.kind} is complete: ${primary} is the primary.`;
     return { message: appendFailoverTiming(message, context.state.history, term), member: primary, term };

@@ -88,7 +88,8 @@ export class RollingRestart {
             throw new UnderstudyError('restart-refused', { why: `${id} was restarted, but it still needs a restart.` });
           const previousStartedAtMs = context.reports.get(id)?.startedAtMs ?? null;
           if (step.kind === 'restart') await this.#restartMember(id, remainingMs);
-          else await this.#primaryChanger.run({ kind: 'switchover', to: step.to }, remainingMs);
+          // The operator has named no primary, so the restart continues with whichever member is elected.
+          else await this.#primaryChanger.runElection({ kind: 'switchover', to: step.to }, remainingMs);
           if (context.reports.get(id)?.startedAtMs !== previousStartedAtMs) restarted.push(id);
           break;
         }

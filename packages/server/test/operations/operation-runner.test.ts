@@ -1,6 +1,7 @@
 import { join } from 'node:path';
 import type { ClusterState, SoftwareList } from '@understudy/core/cluster';
 import { DEFAULT_SETTINGS } from '@understudy/core/cluster';
+import type { OperationRequest } from '@understudy/core/failover';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
 import { until } from '../../../../test/support/wait.ts';
@@ -21,7 +22,12 @@ function settingsOf(input: Record<string, unknown>) {
   return parsed.settings;
 }
 
-async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', software: SoftwareList = []) {
+async function operator(
+  change: Partial<ClusterState> = {},
+  host = '127.0.0.1',
+  software: SoftwareList = [],
+  isLocal = true,
+) {
   const directory = testDirectory();
   const store = await EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
   const events = new EventLog(join(directory, 'events.jsonl'));
@@ -40,7 +46,9 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', 
     routerAddress: () => ({ host, port: 5432 }),
     localMember: null,
     setDataAside: async () => undefined,
-    memberPlacement: { where: 'here', claimPort: async used => Math.max(...used) + 1 },
+    memberPlacement: isLocal
+      ? { where: 'here', claimPort: async used => Math.max(...used) + 1 }
+      : { where: 'elsewhere' },
     // Nothing listens on port 1.
     status: () =>
       status({
@@ -88,6 +96,40 @@ describe('a change of the primary', () => {
       0,
     );
     expect(await pending).toEqual({ message: 'The switchover is complete: n2 is the primary.', member: 'n2', term: 8 });
+  });
+
+  const elect = (made: Fixture, primary: string): Promise<void> =>
+    settle(made, state => ({ ...state, rule: { ...RULE, term: 8, primary, cohort: [] } }), 'Elected.', 0);
+
+  test.each<[OperationRequest, string]>([
+    [SWITCHOVER, 'n3'],
+    [SWITCHOVER, 'n1'],
+    [{ kind: 'switchover', to: null }, 'n1'],
+    [{ kind: 'failover', to: 'n2', acceptDataLoss: false }, 'n3'],
+    [{ kind: 'move', from: 'n1', to: 'n2' }, 'n3'],
+  ])('%j fails and names the primary if %s is elected', async (request, primary) => {
+    const made = await operator({}, '127.0.0.1', [], false);
+    const outcome = made.operator.perform(request, 5000).catch((error: unknown) => error);
+    await elect(made, primary);
+    const message = expect.stringContaining(`${primary} is the primary`);
+    expect(await outcome).toMatchObject({ code: 'other-primary', message });
+    expect(made.store.current.state.members['n1']?.lifecycle).toBe('member');
+  });
+
+  test.each(['n2', 'n3'])('that names no member succeeds if %s is elected', async primary => {
+    const made = await operator();
+    const pending = made.operator.perform({ kind: 'switchover', to: null }, 10_000);
+    await elect(made, primary);
+    expect(await pending).toMatchObject({ member: primary });
+  });
+
+  test('is judged by the new term, even if the event arrives before the state change', async () => {
+    const made = await operator();
+    const outcome = made.operator.perform(SWITCHOVER, 300).catch((error: unknown) => error);
+    await until('the stored intent', () => made.store.current.state.intent !== null);
+    const { state } = made.store.current;
+    made.events.appendStateChange(state, { ...state, intent: null, rule: { ...RULE, term: 8, primary: 'n2' } }, '');
+    expect(await outcome).toMatchObject({ code: 'timed-out' });
   });
 
   test('fails if it is refused, even when the event arrives after the state change', async () => {
