@@ -2,14 +2,22 @@
 // events and router reports with the other machines, rotates secrets, and switches over before a stop.
 
 import { isDeepStrictEqual } from 'node:util';
-import { deriveStateChangeEvents, FEATURES, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
+import {
+  deriveStateChangeEvents,
+  EXIT_CODES,
+  FEATURES,
+  UnderstudyError,
+  type UnsavedEvent,
+} from '@understudy/core/cluster';
 import { findOperationRequiringDrain } from '@understudy/core/routing';
+import { sleep } from '@understudy/os';
 import { deriveAgentLogin } from '@understudy/postgres/client';
 import type { AgentOptions } from '../agent/messages.ts';
 import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { ScaleDown } from '../kubernetes/scale-down.ts';
+import { flushLogs } from '../log/background-writer.ts';
 import type { Logger } from '../log/log.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
@@ -38,6 +46,8 @@ import { Supervisor } from './supervisor.ts';
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 const ACCESS_RULES_TIMEOUT_MS = 5000;
+/** A stalled disk must not hold up the exit. */
+const EXIT_FLUSH_TIMEOUT_MS = 1000;
 /** After this long without etcd, a primary begins to prove its role by commits. */
 const ROLE_CHECK_AFTER_MS = 500;
 
@@ -125,6 +135,7 @@ export async function superviseMember(
       unreadableKeys: store.unreadableKeys,
       sinceLeadershipProofMs: roleCheck.msSinceProven('primary'),
     }),
+    onObstacle: why => void exitWithoutStoppingPostgres(why, log),
     beforeStop: async () => {
       info('Stopping…');
       await supervisor.operator.reads
@@ -234,6 +245,17 @@ export async function superviseMember(
   if (rulesError !== null) throw rulesError;
   if (exitCode !== 0)
     throw new UnderstudyError('supervisor-failed', { why: 'it did not stop cleanly', log: paths.log });
+}
+
+/**
+ * Ends the service as a crash does, so that systemd restarts it and the new agent attaches to the running server. A
+ * regular stop would shut PostgreSQL down. The children exit when their channels close.
+ */
+async function exitWithoutStoppingPostgres(why: string, log: Logger): Promise<never> {
+  const { message, action } = new UnderstudyError('child-cannot-restart', { why });
+  log.warn(`${message} ${action}`);
+  await Promise.race([flushLogs(), sleep(EXIT_FLUSH_TIMEOUT_MS)]);
+  process.exit(EXIT_CODES.error);
 }
 
 async function join(

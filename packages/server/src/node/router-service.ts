@@ -44,7 +44,7 @@ export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'lo
 }
 
 export interface RouterServiceOptions
-  extends Pick<ProxyProcessOptions, 'listenFd'>,
+  extends Pick<ProxyProcessOptions, 'listenFd' | 'onObstacle'>,
     Pick<ProcessSettingsInputs, 'started' | 'actual'> {
   readonly source: RouterSource;
   readonly name?: ProxyOptions['name'];
@@ -106,7 +106,12 @@ export class RouterService {
     this.#options = options;
     this.#config = config;
     this.#workerCount = resolveWorkerCount(proxy);
-    this.process = new ProxyProcess({ ...options.source, listenFd: options.listenFd, proxy });
+    this.process = new ProxyProcess({
+      ...options.source,
+      listenFd: options.listenFd,
+      onObstacle: options.onObstacle,
+      proxy,
+    });
     const poll = (): void => void this.reload('file').then(() => this.#pollTimer.refresh());
     this.#pollTimer = setTimeout(poll, POLL_INTERVAL_MS).unref();
     this.report = reportProcessSettings({ ...options, ...config, role: 'routers', problem: null });

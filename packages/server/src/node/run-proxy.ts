@@ -82,6 +82,8 @@ export async function runProxy(
     info(`Health checks and metrics are at ${apiUrl}.${hint}`);
     const source = await openSource({ ...context, apiUrl, defer });
     if (source === null) return;
+    const blocked = new AbortController();
+    const whenBlocked = once(blocked.signal, 'abort');
     const started = (router = await RouterService.start({
       source,
       name,
@@ -95,6 +97,7 @@ export async function runProxy(
       port: settings.port,
       tlsDirectory: clusterPaths(settings.data).tls,
       listenFd: socket?.fd ?? null,
+      onObstacle: why => why !== null && blocked.abort(new UnderstudyError('child-cannot-restart', { why })),
     }));
     const ended = new AbortController();
     defer(() => ended.abort());
@@ -106,7 +109,12 @@ export async function runProxy(
         ? `The proxy listens on ${formatAddress(settings)}`
         : `Proxy ${name} listens on port ${settings.port}`;
     info(`${where}${socket === null ? '' : ', which systemd holds open'}.`);
-    await Promise.race([source.run(started, ended.signal), stopSignal.aborted || once(stopSignal, 'abort')]);
+    await Promise.race([
+      source.run(started, ended.signal),
+      whenBlocked,
+      stopSignal.aborted || once(stopSignal, 'abort'),
+    ]);
+    blocked.signal.throwIfAborted();
     info('Stopping…');
   } finally {
     for (const cleanup of cleanups) await cleanup();

@@ -92,6 +92,8 @@ export interface SupervisorOptions extends UpgradeMachine, Partial<Pick<Prepared
   readonly parts?: () => ClusterParts;
   readonly isNewCluster?: boolean;
   readonly progress?: ProgressListener;
+  /** Called if a child cannot be started again until this process is restarted. Not called during a stop. */
+  readonly onObstacle?: (obstacle: string) => void;
   /** Runs when a stop begins, while all processes still run. */
   readonly beforeStop: () => Promise<void>;
   /** Runs last in a stop, even if the stop has failed. */
@@ -123,6 +125,8 @@ export class Supervisor {
   #api: ApiServer | null = null;
   readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
+  /** Why a child cannot be started again. */
+  #obstacle: string | null = null;
   readonly #upgrade: MajorUpgradeRunner;
   readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
   /** What is known about each path at which a restore may have left data. */
@@ -230,8 +234,17 @@ export class Supervisor {
       ...status,
       ...(remoteRouters && { versions: groupByVersion(this.#listSoftware()) }),
       ...(settingsWarning && { settingsWarning }),
+      ...(this.#obstacle !== null &&
+        remoteRouters === null && {
+          summary: `${this.#obstacle}. Run \`understudy down\` and \`understudy up\`. ${status.summary}`,
+        }),
     };
   }
+
+  readonly #onObstacle = (obstacle: string | null): void => {
+    this.#obstacle = obstacle;
+    if (obstacle !== null && !this.#stopping) this.#options.onObstacle?.(obstacle);
+  };
 
   /** The settings that are in force for the members on this machine. */
   get settingsReport(): ProcessSettings {
@@ -503,6 +516,7 @@ export class Supervisor {
         },
         onEvent: event => this.#emit(event),
         onReport: report => this.#view.recordReport(report),
+        onObstacle: this.#onObstacle,
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
     );
@@ -600,6 +614,7 @@ export class Supervisor {
       port: ports.router,
       tlsDirectory: paths.tls,
       listenFd: null,
+      onObstacle: this.#onObstacle,
     });
   }
 
@@ -620,7 +635,13 @@ export class Supervisor {
     });
     if (archiver && !this.#stopping) {
       const onEvent = (event: UnsavedEvent): void => this.#emit(event);
-      this.#archiver ??= new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent });
+      this.#archiver ??= new ArchiverProcess({
+        archiver,
+        store,
+        logDirectory: paths.log,
+        onEvent,
+        onObstacle: this.#onObstacle,
+      });
       this.#archiver.setOptions(archiver);
     }
     this.#archiver?.setServers({

@@ -68,5 +68,7 @@ export type MessageFromProxy =
    */
   | { readonly kind: 'drained'; readonly intentId: string }
   | { readonly kind: 'failed'; readonly message: string }
+  /** Only a restart of the supervisor can bring a worker back. Null once the worker runs again. */
+  | { readonly kind: 'obstacle'; readonly obstacle: string | null }
   /** The new options were rejected. The proxy keeps running with its previous options. */
   | { readonly kind: 'reload-failed'; readonly message: string };

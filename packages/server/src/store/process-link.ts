@@ -10,6 +10,7 @@ export const SUPERVISOR_VERSION_ENV: NodeJS.ProcessEnv = { PG_UNDERSTUDY_SUPERVI
 /** EX_PROTOCOL in sysexits.h. Every version must use the same code. */
 export const OTHER_VERSION_EXIT_CODE = 76;
 export const OTHER_VERSION_CAUSE = 'another version was installed, so restart Understudy on this machine';
+export const OTHER_VERSION_OBSTACLE = 'another version was installed';
 
 /** Ends this child or worker thread if its supervisor runs another version, because their messages have no schema. */
 export function exitUnlessSupervisorVersion(): void {

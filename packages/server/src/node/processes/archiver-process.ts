@@ -15,7 +15,7 @@ import {
 } from '../../archive/messages.ts';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
-import { SupervisedProcess } from './supervised-process.ts';
+import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 /** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */
 const STOP_TIMEOUT_MS = 10_000;
@@ -31,7 +31,7 @@ const UNKNOWN_CONTENTS = {
   provenAtMs: null,
 };
 
-export interface ArchiverProcessOptions {
+export interface ArchiverProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {
   readonly archiver: ArchiverOptions;
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
@@ -59,6 +59,7 @@ export class ArchiverProcess {
       programPath: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#onStart(link),
+      onObstacle: options.onObstacle,
       // Nothing to do: `SupervisedProcess` restarts the archiver, which resumes its work. Repeated failures show up in
       // the archive status.
       onExit: () => undefined,

@@ -7,9 +7,9 @@ import { openMachineFiles, serveMachineFiles } from '../../agent/machine-files.t
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
-import { SupervisedProcess } from './supervised-process.ts';
+import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
-export interface MemberProcessOptions {
+export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
   readonly store: Store;
@@ -40,6 +40,7 @@ export class MemberProcess {
       programPath: 'agent/main',
       logFile: join(options.logDirectory, `${spec.id}.log`),
       onStart: (link, pid) => this.#onStart(link, pid),
+      onObstacle: options.onObstacle,
       onExit: cause => {
         onAgentExit();
         onEvent(

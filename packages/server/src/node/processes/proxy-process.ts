@@ -27,11 +27,13 @@ import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
 import { createUnsavedEvent } from './member-process.ts';
-import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
+import { FIRST_INHERITED_FD, SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
 const LIST_CLIENTS_TIMEOUT_MS = 2500;
 const CERTIFICATE_INTERVAL_MS = 10_000;
+/** After this many exits in a row without listening, the router counts as unable to start. */
+const MAX_FAILED_STARTS = 5;
 
 /** The status of a router that does not accept clients yet. */
 export const STARTING_ROUTER_STATUS: RouterStatus = {
@@ -43,7 +45,7 @@ export const STARTING_ROUTER_STATUS: RouterStatus = {
   outages: ['The router is not listening yet: clients cannot connect.'],
 };
 
-export interface ProxyProcessOptions {
+export interface ProxyProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {
   readonly proxy: ProxyOptions;
   readonly topology: (StoreTopologyConfig & { readonly store: Store }) | ServerDiscoveryConfig;
   /**
@@ -76,6 +78,7 @@ export class ProxyProcess {
   #stats: Omit<ProxyStats, 'full'> | null = null;
   #full: FullRouter | undefined;
   #isListening = false;
+  #failedStarts = 0;
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
   #expiringCertificate: string | null = null;
@@ -92,14 +95,18 @@ export class ProxyProcess {
     });
     this.listening.catch(() => undefined);
     this.#child = new SupervisedProcess({
-      name: 'proxy',
+      name: 'router',
       programPath: 'proxy/main',
       logFile: options.logDirectory && join(options.logDirectory, 'proxy.log'),
       // The certificates of external servers may be verified against the system's authorities.
       env: options.topology.kind === 'store' ? {} : { NODE_EXTRA_CA_CERTS: process.env['NODE_EXTRA_CA_CERTS'] },
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),
+      onObstacle: options.onObstacle,
       onExit: cause => {
+        this.#failedStarts = this.#isListening ? 0 : this.#failedStarts + 1;
+        if (this.#failedStarts >= MAX_FAILED_STARTS)
+          options.onObstacle(`The router cannot be started again: it keeps ending before it listens (${cause})`);
         this.#stats = null;
         this.#isListening = false;
         this.#hasUnresponsiveWorker = false;
@@ -305,6 +312,9 @@ export class ProxyProcess {
         return;
       case 'drained':
         onDrained?.(message.intentId);
+        return;
+      case 'obstacle':
+        this.#options.onObstacle(message.obstacle);
         return;
       case 'reload-failed':
         onEvent(

@@ -2,10 +2,19 @@
 // backoff. Agents, the proxy and the archiver all run this way.
 
 import type { ChildProcess } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
 import { backoffMs } from '@understudy/core/cluster';
+import { errnoOf } from '@understudy/os';
+import { stat } from '@understudy/os/fs';
 import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
+import { programUrl } from '../../program-url.ts';
 import type { IpcLink } from '../../store/link.ts';
-import { createLinkToChild, OTHER_VERSION_CAUSE, OTHER_VERSION_EXIT_CODE } from '../../store/process-link.ts';
+import {
+  createLinkToChild,
+  OTHER_VERSION_CAUSE,
+  OTHER_VERSION_EXIT_CODE,
+  OTHER_VERSION_OBSTACLE,
+} from '../../store/process-link.ts';
 import { spawnProgram } from './spawn-program.ts';
 
 const MIN_BACKOFF_MS = 100;
@@ -33,6 +42,11 @@ export interface SupervisedProcessOptions {
   readonly onStart: (link: IpcLink, pid: number) => void;
   /** Called when the child exits unexpectedly or fails to start. */
   readonly onExit: (cause: string) => void;
+  /**
+   * Called with the reason if only a restart of this process can bring the child back, and with null when the child
+   * runs. The attempts continue meanwhile, because the previous installation may be put back.
+   */
+  readonly onObstacle: (obstacle: string | null) => void;
 }
 
 /** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
@@ -92,6 +106,7 @@ export class SupervisedProcess {
         backoffMs(this.#recentRestarts++, MIN_BACKOFF_MS, MAX_BACKOFF_MS),
       );
       this.#options.onExit(cause);
+      void this.#reportObstacle(cause);
     };
     const child = this.#fork(handleExit);
     if (!child) return;
@@ -100,7 +115,17 @@ export class SupervisedProcess {
       if (code === OTHER_VERSION_EXIT_CODE) handleExit(OTHER_VERSION_CAUSE);
       else handleExit(signal ? `killed by ${signal}` : `exit code ${code}`);
     });
+    child.once('message', () => this.#options.onObstacle(null));
     this.#options.onStart(createLinkToChild(child), child.pid!);
+  }
+
+  /** Some package managers install each version, also of Node.js, in a directory of its own and remove the old one. */
+  async #reportObstacle(exitCause: string): Promise<void> {
+    const { name, programPath, onObstacle } = this.#options;
+    const report = (why: string): void => onObstacle(`The ${name} cannot be started again: ${why}`);
+    if (exitCause === OTHER_VERSION_CAUSE) return report(OTHER_VERSION_OBSTACLE);
+    for (const path of [process.execPath, fileURLToPath(programUrl(programPath))])
+      if ((await stat(path).then(() => null, errnoOf)) === 'ENOENT') return report(`${path} is gone`);
   }
 
   /**

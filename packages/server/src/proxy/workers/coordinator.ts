@@ -10,6 +10,7 @@ import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/o
 import { SharedCommitCounter, SharedProbes, SharedReplays } from '@understudy/router';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
+import { OTHER_VERSION_EXIT_CODE, OTHER_VERSION_OBSTACLE } from '../../store/process-link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
@@ -226,7 +227,11 @@ export class WorkerCoordinator {
     thread.on('error', error => {
       worker.failure = error.message;
     });
-    thread.once('exit', () => {
+    thread.once('exit', code => {
+      if (code === OTHER_VERSION_EXIT_CODE) {
+        const obstacle = `A worker of the router cannot be started again: ${OTHER_VERSION_OBSTACLE}`;
+        this.#sendToSupervisor({ kind: 'obstacle', obstacle });
+      }
       worker.watchdog.stop();
       stopServingStore();
       this.#workers.delete(workerIndex);
@@ -286,6 +291,7 @@ export class WorkerCoordinator {
     switch (incoming.kind) {
       case 'listening':
         worker.listening = true;
+        if (this.#hasReportedListening) this.#sendToSupervisor({ kind: 'obstacle', obstacle: null });
         worker.watchdog.onResponse(incoming.task);
         if (
           this.#hasReportedListening ||
@@ -313,6 +319,7 @@ export class WorkerCoordinator {
       case 'failed':
         worker.failure = incoming.message;
         return;
+      case 'obstacle':
       case 'reload-failed':
         return this.#sendToSupervisor(incoming);
       default:

@@ -12,14 +12,16 @@ interface ChildHistory {
   readonly links: IpcLink[];
   readonly pids: number[];
   readonly exits: string[];
+  readonly obstacles: (string | null)[];
   readonly received: unknown[];
 }
 
-function startChild(logFile: string, env: NodeJS.ProcessEnv = {}): ChildHistory {
+function startChild(logFile: string, env: NodeJS.ProcessEnv = {}, program = 'child-program'): ChildHistory {
+  const obstacles: (string | null)[] = [];
   const history = { links: [] as IpcLink[], pids: [] as number[], exits: [] as string[], received: [] as unknown[] };
   const child = new SupervisedProcess({
     name: 'test',
-    programPath: '../test/node/processes/child-program',
+    programPath: `../test/node/processes/${program}`,
     logFile,
     env,
     onStart: (link, pid) => {
@@ -28,9 +30,10 @@ function startChild(logFile: string, env: NodeJS.ProcessEnv = {}): ChildHistory 
       link.onMessage(message => history.received.push(message));
     },
     onExit: cause => history.exits.push(cause),
+    onObstacle: obstacle => obstacles.push(obstacle),
   });
   onTestFinished(() => child.stop(0));
-  return { child, ...history };
+  return { child, obstacles, ...history };
 }
 
 const waitForStarts = ({ received }: ChildHistory, times: number): Promise<true> =>
@@ -47,12 +50,18 @@ describe('a supervised process', () => {
     await waitForStarts(history, 3);
     expect(history.exits).toEqual(['exit code 3', 'killed by SIGKILL']);
     expect(new Set(history.pids).size).toBe(3);
+    expect(history.obstacles.filter(Boolean)).toEqual([]);
   });
 
   test('does not run under a supervisor of another version', async () => {
     const { exits, received } = startChild(join(testDirectory(), 'child.log'), { PG_UNDERSTUDY_SUPERVISOR: '0.0.1' });
     await until('a start or an exit', () => exits.length + received.length > 0);
     expect([received, exits[0]]).toEqual([[], expect.stringContaining('restart Understudy')]);
+  });
+
+  test('reports that its program is gone', async () => {
+    const { obstacles } = startChild(join(testDirectory(), 'child.log'), {}, 'removed-program');
+    expect(await until('an obstacle', () => obstacles[0], 10_000)).toContain('removed-program.ts is gone');
   });
 
   test('exits on request, is not restarted, and can be stopped twice', async () => {
