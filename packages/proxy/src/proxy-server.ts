@@ -127,7 +127,7 @@ export class ProxyServer {
         stats: this.#stats,
         statements: this.statements,
         worker: this.#worker,
-        notifyProxies: notification => this.#peers.notify(notification),
+        notifyRouters: notification => this.#peers.notify(notification),
         signalClient: async (processId, signal) =>
           (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
         tables: {
@@ -228,7 +228,7 @@ export class ProxyServer {
       cancel: key => this.#clients.cancelLocal(key),
       signal: async (processId, signal) => this.#clients.signalLocal(processId, signal),
       ask: this.askClients,
-      notify: notification => this.#components?.peerHandler.handleNotification(notification),
+      notify: async notification => this.#components?.peerHandler.handleNotification(notification),
     });
     // The sockets include those of clients that are still logging in.
     await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0).finally(stopServingPeers);
@@ -416,7 +416,7 @@ export class ProxyServer {
       ask: this.askClients,
       notify: notification => {
         this.#components?.peerHandler.handleNotification(notification);
-        this.#worker.broadcast(notification);
+        return this.#worker.request({ kind: 'notification', notification });
       },
     });
   }

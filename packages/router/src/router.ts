@@ -74,7 +74,7 @@ export interface RouterDependencies {
   /** Produces the results of `SHOW understudy.<table>`. */
   readonly tables: SessionContext['adminTables'];
   readonly signalClient: SessionContext['signalClient'];
-  readonly notifyProxies: SessionContext['peers']['broadcast'];
+  readonly notifyRouters: SessionContext['peers']['broadcast'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
@@ -92,7 +92,7 @@ export class Router {
 
   constructor({
     signalClient,
-    notifyProxies,
+    notifyRouters,
     options,
     topologySource,
     parser,
@@ -154,12 +154,7 @@ export class Router {
       commitVisibility: new CommitVisibility(positions),
       stats,
       statementSampler: statements,
-      peers: {
-        broadcast: notification => {
-          worker.broadcast(notification);
-          return notifyProxies(notification);
-        },
-      },
+      peers: { broadcast: notifyRouters },
       onEvent,
       databases: new DatabaseRegistry(
         options,

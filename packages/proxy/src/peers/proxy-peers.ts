@@ -67,8 +67,9 @@ export class ProxyPeers {
     ]).catch((error: Error) => this.#warn(error.message));
   }
 
-  /** Resolves when each peer has applied the notification, failed or timed out. Stopping peers are not awaited. */
+  /** Resolves when the other workers and peers have applied it, failed or timed out. Stopping peers may be later. */
   async notify(notification: RouterNotification): Promise<void> {
+    const workers = this.#worker.request({ kind: 'notification', notification });
     void Promise.allSettled([this.askStoppingPeers(notification), this.#askThroughOtherWorkers(notification)]);
     const send = ([name, address]: readonly [string, Address]) =>
       this.#awaitIfResponsive(name, this.#getLink(name, address).ask(notification));
@@ -76,7 +77,7 @@ export class ProxyPeers {
       const sent = peers.then(found => found.map(send));
       await Promise.all((await this.#awaitIfResponsive(`the address of ${this.#options.peers[i - 1]}`, sent)) ?? []);
     });
-    await Promise.all(lists);
+    await Promise.all([this.#awaitIfResponsive('another worker', workers), ...lists]);
   }
 
   /** Resolves to null if `work` fails or is not awaited. */

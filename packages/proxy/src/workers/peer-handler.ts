@@ -1,7 +1,7 @@
 // Handles the requests and notifications that a proxy worker receives from the other workers.
 
 import { performance } from 'node:perf_hooks';
-import type { SessionContext } from '@understudy/router';
+import type { RouterNotification, SessionContext } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
@@ -45,6 +45,9 @@ export class WorkerPeerHandler implements PeerMessageHandler {
 
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
     switch (request.kind) {
+      case 'notification':
+        this.handleNotification(request.notification);
+        return { kind: 'notification' };
       case 'table':
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
       case 'clients':
@@ -62,7 +65,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     }
   }
 
-  handleNotification(notification: WorkerPeerNotification): void {
+  handleNotification(notification: WorkerPeerNotification | RouterNotification): void {
     switch (notification.kind) {
       case 'definition-changed':
         this.#context().databases.onSchemaChange(notification.database, notification.change);

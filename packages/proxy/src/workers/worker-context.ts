@@ -1,6 +1,6 @@
 // Defines what a proxy worker shares with the other workers, and the messages that they exchange.
 
-import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
+import type { ClientSignal, RouterNotification, RouterPeerMessage } from '@understudy/router';
 import { type RouterWorker, SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { ClientsRequest, ClientsResponse } from '../activity/sources.ts';
@@ -10,6 +10,7 @@ import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */
 export type WorkerPeerRequest =
+  | { readonly kind: 'notification'; readonly notification: RouterNotification }
   | { readonly kind: 'table'; readonly table: WorkerTableName }
   | { readonly kind: 'clients'; readonly request: ClientsRequest }
   /** Asks how many clients are logged in as this PostgreSQL role. */
@@ -23,6 +24,7 @@ export type WorkerPeerRequest =
   | { readonly kind: 'stopping-peers'; readonly request: PeerRequest };
 
 export type WorkerPeerResponse =
+  | { readonly kind: 'notification' }
   | { readonly kind: 'signal' | 'cancel' | 'stopping-peers'; readonly user: string | null }
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[WorkerTableName][] }
   | { readonly kind: 'clients'; readonly response: ClientsResponse | null }

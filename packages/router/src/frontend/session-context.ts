@@ -46,11 +46,12 @@ export interface ExplainRequest {
   readonly viewerRole: string;
 }
 
-/** A message from one router to the routers in the other workers of the same proxy. */
-export type RouterPeerMessage =
-  | RouterNotification
-  /** A worker has just found this digest of the database's catalog on the primary. */
-  | { readonly kind: 'catalog-polled'; readonly database: string; readonly digest: string };
+/** Tells the other workers of a proxy that one has just found this digest of the database's catalog on the primary. */
+export interface RouterPeerMessage {
+  readonly kind: 'catalog-polled';
+  readonly database: string;
+  readonly digest: string;
+}
 
 /** A message from one router to all others, also those of other proxies. */
 export type RouterNotification =
@@ -98,7 +99,7 @@ export interface SessionContext {
   readonly garbageCollector: GarbageCollector;
   readonly uploads: UploadGate;
   readonly snapshotHolders: SnapshotHolders;
-  /** The other routers. `broadcast` resolves when the other proxies have the message, or after a timeout. */
+  /** The other routers. `broadcast` resolves when they have applied the message, or after a timeout. */
   readonly peers: { broadcast(notification: RouterNotification): Promise<void> };
 }
 
