@@ -39,6 +39,8 @@ export interface ServiceClusterOptions {
 export class ServiceCluster {
   readonly parent: string = mkdtempSync(join(tmpdir(), 'understudy-chaos-'));
   readonly etcdOutages: Period[] = [];
+  /** The ports of the proxies themselves. With several, `url` leads to a load balancer. */
+  readonly proxyPorts: number[] = [];
   readonly #members: MemberService[] = [];
   readonly #removeSharedMemory = trackSharedMemory();
   readonly #cleanup: ChildProcess;
@@ -174,7 +176,7 @@ export class ServiceCluster {
     const first = this.#members[0]!;
     const { cluster, secrets, etcd } = parse(readFileSync(first.file, 'utf8'));
     const workers = Math.min(proxies, 2);
-    const ports: number[] = [];
+    const ports = this.proxyPorts;
     for (let i = 1; i <= proxies; i++) {
       const [name, port, home] = [`p${i}`, await freePort(), join(this.parent, `p${i}`)];
       const own = { name, port, host: '127.0.0.1', data: join(home, 'data'), proxy: { workers } };

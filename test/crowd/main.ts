@@ -1,13 +1,16 @@
 // Runs many clients over few backend connections for a long time and checks every result. It exits with 1 if a check
 // fails or the proxy's memory grows.
 //
-//     npm run check -- crowd --minutes 10 --clients 2000
+//     npm run check -- crowd --minutes 10 --clients 2000 [--migrations]
+//
+// With `--migrations`, a second proxy keeps changing a function that some clients call.
 
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 import { COUNTERS, SCHEMA, SoakClient, type SoakProblem } from './client.ts';
+import { runMigrations } from './migrations.ts';
 import { runSlowReader } from './slow-reader.ts';
 import { checkTrouble } from './trouble.ts';
 
@@ -18,6 +21,7 @@ const { values } = parseArgs({
     'pool-size': { type: 'string', default: '20' },
     'think-ms': { type: 'string', default: '1000' },
     seed: { type: 'string', default: '1' },
+    migrations: { type: 'boolean', default: false },
   },
 });
 const [minutes, count, poolSize, thinkMs, seed] = [
@@ -61,6 +65,8 @@ const median = (numbers: readonly number[]): number => [...numbers].sort((a, b) 
 async function main(): Promise<boolean> {
   process.env['UNDERSTUDY_PROXY_POOL_SIZE'] = String(poolSize);
   process.env['TEST_VERIFY_POOLS'] = '1';
+  // A proxy accepts peers only if it has any itself.
+  if (values.migrations) process.env['UNDERSTUDY_PROXY_PEERS'] = '127.0.0.1:1';
   const cluster = await TestCluster.start();
   try {
     const problems: SoakProblem[] = [];
@@ -77,7 +83,9 @@ async function main(): Promise<boolean> {
     const endMs = performance.now() + minutes * 60_000;
     const samples: number[] = [];
     const sampling = setInterval(() => samples.push(readPrivateMemory(proxy)), SAMPLE_MS);
-    await Promise.all(clients.map(client => client.run(endMs, thinkMs)));
+    const migrations = values.migrations && runMigrations(cluster, endMs, what => problems.push({ client: -1, what }));
+    const [migrationCount] = await Promise.all([migrations, ...clients.map(client => client.run(endMs, thinkMs))]);
+    if (migrationCount !== false) print(`migrations through the second proxy: ${migrationCount}`);
     clearInterval(sampling);
     const operations = clients.reduce((sum, client) => sum + client.operations, 0);
     await checkFinalState(cluster, clients, problems);

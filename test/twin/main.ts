@@ -15,6 +15,7 @@
 // - `--tables N` adds N tables, some with policies, views and triggers, to the database of every batch.
 // - `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
 // - `--proxies 2` runs that many proxies of two workers each behind HAProxy.
+// - `--against two-proxies` sends the setup and one session with DDL through one proxy, and the rest through another.
 // - `--data DIR --keep` leaves the servers running for the next run.
 
 import { randomInt } from 'node:crypto';
@@ -53,6 +54,8 @@ const { values } = parseArgs({
   },
 });
 
+const against = (['primary', 'two-proxies'] as const).find(each => each === values.against) ?? 'router';
+if (against === 'two-proxies') values.proxies = '2';
 const batch = Number(values.batch);
 const log = (line: string): void => void process.stderr.write(`${line}\n`);
 
@@ -134,7 +137,7 @@ if (values.keep && values.proxies !== '1') throw new Error('--keep cannot be com
 if (values['delay-ms'] !== undefined) delayRouters(values['delay-ms']);
 const servers = await TwinServers.start(values.data, Number(values.tables), Number(values.proxies));
 try {
-  const twin = new Twin(servers, values.against === 'primary' ? 'primary' : 'router');
+  const twin = new Twin(servers, against);
   if (values.scripts) {
     await runScripts(twin, SCRIPT_FILES);
     for (const file of ISOLATED_SCRIPT_FILES) {

@@ -17,9 +17,10 @@ export async function prepareRuns(
   plain: TwinEndpoint,
   other: TwinEndpoint,
   runs: readonly { readonly scenario: Scenario; readonly names: Placeholders }[],
+  migrations: TwinEndpoint = other,
 ): Promise<{ readonly refusals: readonly (string | null)[]; readonly usesReplicas: boolean }> {
   const sides = await Promise.all(
-    [plain, other].map(async endpoint => (await WireClient.login(endpoint, 'postgres', {})).peer),
+    [plain, migrations].map(async endpoint => (await WireClient.login(endpoint, 'postgres', {})).peer),
   );
   const refusals: (string | null)[] = [];
   for (const { scenario, names } of runs) {

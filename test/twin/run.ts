@@ -41,6 +41,8 @@ const CLOSE_TIMEOUT_MS = 1000;
 const MAX_HOLD_MS = 1000;
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
+const DDL = /\b(?:create (?!temp)|alter |drop )/i;
+
 const SETTINGS_SQL = `select current_user, session_user, string_agg(nullif(current_setting(name, true), ''), ' ')
   from unnest('{app¤.who,app¤.tenant,app¤.late,search_path,timezone,datestyle,intervalstyle,work_mem,application_name}'::text[]) name`;
 /** Each keeps its backend, so the next client gets another one. */
@@ -67,6 +69,9 @@ export class TwinRun {
   readonly allowed: string[] = [];
   readonly #servers: TwinServers;
   readonly #other: TwinEndpoint;
+  readonly #migrations: TwinEndpoint;
+  /** The first session of the scenario that changes a definition. */
+  #migratingSession: string | undefined;
   readonly #names: Placeholders;
   readonly #sessions = new Map<string, SessionPair>();
   readonly #comparison = new ResponseComparator();
@@ -79,8 +84,12 @@ export class TwinRun {
   #limits: RouterLimits | null = null;
   readonly #altered: string[] = [];
 
-  /** @param other The endpoint to compare with the plain server. */
-  constructor(servers: TwinServers, other: TwinEndpoint, names: Placeholders) {
+  /**
+   * @param other The endpoint to compare with the plain server.
+   * @param migrations Takes its place for one session that changes definitions.
+   */
+  constructor(servers: TwinServers, other: TwinEndpoint, names: Placeholders, migrations: TwinEndpoint = other) {
+    this.#migrations = migrations;
     this.#servers = servers;
     this.#other = other;
     this.#names = names;
@@ -89,6 +98,9 @@ export class TwinRun {
   async run(scenario: Scenario): Promise<TwinRunResult> {
     this.#setup = scenario.setup.join('\n');
     this.#isExact = scenario.isExact ?? false;
+    this.#migratingSession = scenario.steps
+      .filter(step => step.kind === 'say')
+      .find(step => DDL.test(printStep(step)))?.session;
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
@@ -176,7 +188,8 @@ export class TwinRun {
     const given = Object.fromEntries(
       Object.entries(settings).map(([name, value]) => [name, fillPlaceholders(value, this.#names)]),
     );
-    const [plain, router] = await this.#login(this.#other, fillPlaceholders(user, this.#names), given);
+    const endpoint = session === this.#migratingSession ? this.#migrations : this.#other;
+    const [plain, router] = await this.#login(endpoint, fillPlaceholders(user, this.#names), given);
     this.#sessions.set(session, { plain: plain.peer, router: router.peer });
     return [plain.frames, router.frames];
   }

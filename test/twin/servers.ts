@@ -111,6 +111,11 @@ export class TwinServers {
     return this.#clusterEndpoint(this.#ports.router);
   }
 
+  /** Each of several proxies, bypassing their load balancer. */
+  get proxies(): readonly TwinEndpoint[] {
+    return this.#services?.proxyPorts.map(port => this.#clusterEndpoint(port)) ?? [];
+  }
+
   /** The primary itself, bypassing the router. */
   get primary(): TwinEndpoint {
     return this.#clusterEndpoint(this.#primaryPort);

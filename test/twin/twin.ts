@@ -4,11 +4,15 @@ import { prepareRuns } from './prepare.ts';
 import { TwinRun } from './run.ts';
 import { type Difference, PLACEHOLDER_SLOTS, type Scenario } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
+import type { TwinEndpoint } from './wire-client.ts';
+
+/** With `two-proxies`, the migrations go through the first proxy, and the other clients through the second. */
+type Target = 'router' | 'primary' | 'two-proxies';
 
 /** Runs scenarios, each on its own database objects. */
 export class Twin {
   readonly #servers: TwinServers;
-  readonly #against: 'router' | 'primary';
+  readonly #against: Target;
   /** Starts above the run IDs of any earlier process that used the same servers. */
   #nextRunId = (Math.trunc(Date.now() / 100) % 1e8) * 100;
   statements = 0;
@@ -20,7 +24,7 @@ export class Twin {
   #preparingMs = 0;
   #runningMs = 0;
 
-  constructor(servers: TwinServers, against: 'router' | 'primary') {
+  constructor(servers: TwinServers, against: Target) {
     this.#servers = servers;
     this.#against = against;
   }
@@ -36,13 +40,17 @@ export class Twin {
     this.#isUsed = true;
     const hasLimits =
       this.#against === 'router' && scenarios.some(({ steps }) => steps.some(({ kind }) => kind === 'limits'));
-    const other = hasLimits ? await this.#servers.getLimitedRouter() : this.#servers[this.#against];
+    const endpoints = this.#against === 'two-proxies' ? this.#servers.proxies : [this.#servers[this.#against]];
+    const [migrations, other = migrations] = (hasLimits ? [await this.#servers.getLimitedRouter()] : endpoints) as [
+      TwinEndpoint,
+      TwinEndpoint?,
+    ];
     const runs = scenarios.map(scenario => ({
       scenario,
       names: { run: this.#nextRunId++, slot: this.#nextRunId % PLACEHOLDER_SLOTS },
     }));
     const startedMs = performance.now();
-    const { refusals, usesReplicas } = await prepareRuns(this.#servers.plain, other, runs);
+    const { refusals, usesReplicas } = await prepareRuns(this.#servers.plain, other, runs, migrations);
     this.usesReplicas = usesReplicas;
     const preparedMs = performance.now();
     this.#preparingMs += preparedMs - startedMs;
@@ -53,7 +61,7 @@ export class Twin {
         differences.push({ at: 0, step: 'setup', plain: ['refused', refusal], router: [], route: '' });
         continue;
       }
-      const run = new TwinRun(this.#servers, other, names);
+      const run = new TwinRun(this.#servers, other, names, migrations);
       const { statements, difference } = await run.run(scenario);
       for (const what of run.allowed) this.allowed.set(what, (this.allowed.get(what) ?? 0) + 1);
       this.statements += statements;
