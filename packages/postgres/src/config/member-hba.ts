@@ -5,7 +5,17 @@
 // connecting from the member's own machine.
 
 import { createHash } from 'node:crypto';
-import { type AccessName, type AccessRule, type ClusterAccess, rejectsEverywhere } from '@understudy/core/cluster';
+import type { AccessRule, ClusterAccess } from '@understudy/core/cluster';
+import {
+  type AnalyzedRule,
+  analyzeRules,
+  contains,
+  findVerdicts,
+  formatSet,
+  intersect,
+  type LoginSet,
+  type Verdict,
+} from './login-sets.ts';
 import { withManagedBlock, withoutManagedBlock } from './managed-block.ts';
 import { parseAccessRules } from './parse-access-rules.ts';
 
@@ -14,56 +24,106 @@ const BLOCK_HEADER = new RegExp(`^# >>> ${BLOCK_NAME}: version (\\d+), other lin
 /** The translation cannot be reversed, so the block carries the operator's text too. */
 const ORIGINAL_PREFIX = '# For standby clusters: ';
 const EVERY_LOGIN = 'all,replication  all';
+const FINAL_REJECT = { ...parseAccessRules('host all,replication all all reject')[0]!, line: Number.MAX_SAFE_INTEGER };
 
 /** Returns the lines for a member. They match every TCP connection, so no later `host` line has an effect. */
-function renderMemberRules(rules: readonly AccessRule[], hasMachineTls: boolean): readonly string[] {
+function renderMemberRules(given: readonly AccessRule[], hasMachineTls: boolean): readonly string[] {
+  const rules = analyzeRules([...given, FINAL_REJECT]);
   // With `md5`, PostgreSQL still uses SCRAM for a role that has a SCRAM verifier.
   const password = rules.some(({ method }) => method === 'md5') ? 'md5' : 'scram-sha-256';
-  if (hasMachineTls)
-    return [
-      ...rules.flatMap(rule => renderWithMachineTls(rule, password)),
-      `hostssl  ${EVERY_LOGIN}  all  ${password} clientcert=verify-ca`,
-      `host  ${EVERY_LOGIN}  all  reject`,
-    ];
+  const withPassword = findVerdicts(rules, ['md5', 'scram-sha-256']);
+  if (hasMachineTls) return renderWithMachineTls(rules, withPassword, password);
   return [
     // Only root and the server's own account can reach the Unix socket. They can read the data files anyway.
-    ...rules.filter(({ method }) => method === 'cert').map(rule => `local  ${formatLogins(rule)}  trust`),
-    `local  ${EVERY_LOGIN}  ${password}`,
-    ...rules
-      .filter(rule => rejectsEverywhere(rule) || rule.method === 'md5' || rule.method === 'scram-sha-256')
-      .map(rule => `host  ${formatLogins(rule)}  samehost  ${rule.method === 'reject' ? 'reject' : password}`),
-    // A member does not know the authority of the clients' certificates, so it rejects those clients.
-    ...rules.map(
-      rule =>
-        `${rule.type}  ${formatLogins(rule)}  ${rule.address}  ${rule.clientCert === null ? rule.method : 'reject'}`,
+    ...rules.flatMap(({ method, sets }) =>
+      (method === 'cert' ? sets : []).map(set => `local  ${formatSet(set)}  trust`),
     ),
-    `host  ${EVERY_LOGIN}  all  reject`,
+    `local  ${EVERY_LOGIN}  ${password}`,
+    ...withPassword.map(({ set, isReached }) => formatLine('host', set, 'samehost', isReached ? password : 'reject')),
+    // A member does not know the authority of the clients' certificates, so it rejects those clients.
+    ...rules.flatMap(({ type, sets, address, method, clientCert }) =>
+      sets.map(set => formatLine(type, set, address, clientCert === null ? method : 'reject')),
+    ),
   ];
 }
 
-/** As without access rules, only the member's own machine may connect without TLS. */
-function renderWithMachineTls(rule: AccessRule, password: string): readonly string[] {
-  const { type, address, method, clientCert } = rule;
-  const line = (lineType: string, from: string, how: string): string =>
-    `${lineType}  ${formatLogins(rule)}  ${from}  ${how}`;
-  const forRouters = (from: string, how: string): string => line('hostssl', from, `${how} clientcert=verify-ca`);
-  if (rejectsEverywhere(rule)) return [line(type, address, method)];
-  if (method === 'reject')
-    return [...(type === 'hostnossl' ? [] : [forRouters(address, password)]), line(type, address, method)];
+/** The logins for which a router needs another method than a rule gives to direct clients. */
+interface RouterNeed {
+  readonly verdicts: readonly Verdict[];
+  readonly method: string;
+}
+
+/**
+ * PostgreSQL checks a certificate only after it has chosen a line, so a line for routers refuses the direct clients
+ * that it matches. Each rule is therefore split into the logins that routers need at its address, and the rest.
+ */
+function renderWithMachineTls(
+  rules: readonly AnalyzedRule[],
+  withPassword: readonly Verdict[],
+  password: string,
+): readonly string[] {
   // The router has no password of such a client. The machine's certificate takes the place of the client's.
-  if (method === 'cert') return [forRouters('all', 'trust')];
-  return [
-    ...(type !== 'hostssl' && address === 'all' ? [line('hostnossl', 'samehost', method)] : []),
-    ...(type === 'hostnossl' ? [] : [clientCert ? forRouters(address, method) : line('hostssl', address, method)]),
-    // Otherwise a later rule for the router's address could ask it for SCRAM.
-    ...(method === 'md5' ? [forRouters('all', method)] : []),
-  ];
+  const trust = { verdicts: findVerdicts(rules, ['cert']), method: 'trust' };
+  const withMd5 = findVerdicts(rules, ['md5']);
+
+  const split = (rule: AnalyzedRule, set: LoginSet, own: string, needs: readonly RouterNeed[]): readonly string[] => {
+    const [need, ...otherNeeds] = needs;
+    if (need === undefined) return [formatLine('hostssl', set, rule.address, own)];
+    const render = (part: LoginSet, isReached: boolean): readonly string[] =>
+      isReached
+        ? [formatLine('hostssl', part, rule.address, `${need.method} clientcert=verify-ca`)]
+        : split(rule, part, own, otherNeeds);
+    const whole = need.verdicts.find(verdict => contains(verdict.set, set));
+    if (whole === undefined) return render(set, false);
+    const earlier = need.verdicts.slice(0, need.verdicts.indexOf(whole));
+    const parts = earlier.flatMap(({ set: other, isReached }, index): [LoginSet, boolean][] => {
+      const part = intersect(set, other);
+      if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
+      if (!isReached) return [];
+      // No line can match a role only if it is in a group, so one of the two sets stands in for their intersection.
+      const widen = ({ database, role }: LoginSet, by: LoginSet): [LoginSet, boolean][] => [
+        [{ database: database.kind === 'all' ? by.database : database, role }, true],
+      ];
+      const hidesLaterRule = rules.some(
+        ({ line, method, origins, sets }) =>
+          line > rule.line &&
+          method !== 'reject' &&
+          (origins & rule.origins) !== 0n &&
+          sets.some(each => intersect(each, other) !== null),
+      );
+      if (own === 'reject' && need !== trust && whole.rule.line > rule.line && hidesLaterRule) return widen(set, other);
+      const hidesRefusal = earlier
+        .slice(0, index)
+        .some(each => !each.isReached && each.rule.line > rule.line && intersect(each.set, other) !== null);
+      return hidesRefusal ? [] : widen(other, set);
+    });
+    const needed = parts.slice(0, parts.findLastIndex(([, isReached]) => isReached !== whole.isReached) + 1);
+    return [...needed.flatMap(([part, isReached]) => render(part, isReached)), ...render(set, whole.isReached)];
+  };
+
+  const lines = rules.flatMap(rule => {
+    const { type, address, method } = rule;
+    // A member does not know the authority of the clients' certificates, so it rejects those clients.
+    const own = rule.clientCert === null ? method : 'reject';
+    const needs: RouterNeed[] = [trust];
+    if (own === 'reject') needs.push({ verdicts: withPassword, method: password });
+    // A later `md5` rule that names no role is not taken as a sign of MD5 passwords.
+    const isMd5Likely = ({ isReached, rule: { line, roles } }: Verdict): boolean =>
+      !isReached || line < rule.line || roles.some(({ kind }) => kind === 'name');
+    if (own === 'scram-sha-256') needs.push({ verdicts: withMd5.filter(isMd5Likely), method: 'md5' });
+    return rule.sets.flatMap(set => [
+      ...(type === 'hostnossl' ? [] : split(rule, set, own, needs)),
+      // As without access rules, only the member's own machine may connect without TLS.
+      ...(type !== 'hostssl' && (own === 'reject' || address === 'all')
+        ? [formatLine('hostnossl', set, own === 'reject' ? address : 'samehost', own)]
+        : []),
+    ]);
+  });
+  return [...new Set(lines)];
 }
 
-function formatLogins({ databases, roles }: AccessRule): string {
-  const format = (entry: AccessName): string =>
-    entry.kind === 'name' ? `"${entry.name}"` : entry.kind === 'group' ? `+"${entry.name}"` : entry.kind;
-  return `${databases.map(format).join(',')}  ${roles.map(format).join(',')}`;
+function formatLine(type: AccessRule['type'], set: LoginSet, address: string, method: string): string {
+  return `${type}  ${formatSet(set)}  ${address}  ${method}`;
 }
 
 /** Returns the text of pg_hba.conf with the block at its top, or without it if there are no rules. */
