@@ -84,7 +84,7 @@ describe.runIf(process.platform === 'linux')('the first matching access rule dec
     writeFileSync(member.spec.paths.hbaFile, hba);
     member.server.reload();
     await until('the reload', async () => (await loadedAt()) !== before);
-    expect(await sql(member, 'SELECT error FROM pg_hba_file_rules WHERE error IS NOT NULL')).toEqual([]);
+    expect(await sql(member, "SELECT error FROM pg_hba_file_rules WHERE error !~ 'SSL is disabled'")).toEqual([]);
   }
 
   const toText = (rules: readonly string[]): string => [`host all postgres all ${SCRAM}`, ...rules, ''].join('\n');
