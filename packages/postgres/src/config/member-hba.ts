@@ -76,10 +76,11 @@ function renderWithMachineTls(
     const whole = need.verdicts.find(verdict => contains(verdict.set, set));
     if (whole === undefined) return render(set, false);
     const earlier = need.verdicts.slice(0, need.verdicts.indexOf(whole));
-    const parts = earlier.flatMap(({ set: other, isReached }, index): [LoginSet, boolean][] => {
+    const parts = earlier.flatMap(({ set: other, isReached, rule: decisive }, index): [LoginSet, boolean][] => {
       const part = intersect(set, other);
       if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
-      if (!isReached) return [];
+      const isMatchedEarlier = decisive.line < rule.line && decisive.address === 'all' && decisive.type !== 'hostnossl';
+      if (!isReached || isMatchedEarlier) return [];
       // No line can match a role only if it is in a group, so one of the two sets stands in for their intersection.
       const widen = ({ database, role }: LoginSet, by: LoginSet): [LoginSet, boolean][] => [
         [{ database: database.kind === 'all' ? by.database : database, role }, true],
@@ -87,11 +88,12 @@ function renderWithMachineTls(
       const hidesLaterRule = rules.some(
         ({ line, method, origins, sets }) =>
           line > rule.line &&
+          line < whole.rule.line &&
           method !== 'reject' &&
           (origins & rule.origins) !== 0n &&
           sets.some(each => intersect(each, other) !== null),
       );
-      if (own === 'reject' && need !== trust && whole.rule.line > rule.line && hidesLaterRule) return widen(set, other);
+      if (own === 'reject' && need !== trust && hidesLaterRule) return widen(set, other);
       const hidesRefusal = earlier
         .slice(0, index)
         .some(each => !each.isReached && each.rule.line > rule.line && intersect(each.set, other) !== null);

@@ -133,6 +133,8 @@ describe.runIf(process.platform === 'linux')('the first matching access rule dec
       [`host all ann 127.0.0.2/32 ${SCRAM}`, 'host all +staff all reject'],
       [`host ann all 127.0.0.2/32 ${SCRAM}`, 'host all bob all reject', `host all all all ${SCRAM}`],
       ['host all bob 127.0.0.2/31 reject', `host all all 127.0.0.2/32 ${SCRAM}`],
+      [`host all bob 127.0.0.2/32 ${SCRAM}`, 'host all +staff 0.0.0.0/0 reject', 'host all +staff ::/0 reject'],
+      ['host all +staff 0.0.0.0/0 reject', 'host all +staff ::/0 reject', `host all all all ${SCRAM}`],
       ...SEEDS.map(generateRules),
     ].map(rules => ({ rules })),
   )('under list %#', async ({ rules }) => {
