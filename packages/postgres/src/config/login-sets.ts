@@ -65,10 +65,12 @@ function toRange(network: string): [bigint, bigint] {
 export function findVerdicts(rules: readonly AnalyzedRule[], methods: readonly AccessRule['method'][]): Verdict[] {
   if (!rules.some(({ method }) => methods.includes(method))) return [];
   const last = rules.at(-1)!;
+  const entries = rules.flatMap(rule => rule.sets.map(set => ({ set, rule })));
+  const findOverlapping = indexByName(entries);
   const judge = (set: LoginSet): Verdict => {
     let left = last.origins;
-    for (const rule of rules) {
-      if (!rule.sets.some(other => contains(other, set))) continue;
+    for (const { set: other, rule } of findOverlapping(set)) {
+      if (!contains(other, set)) continue;
       if (methods.includes(rule.method) && (left & rule.origins) !== 0n) return { set, isReached: true, rule };
       left &= ~rule.origins;
       if (left === 0n) return { set, isReached: false, rule };
@@ -80,14 +82,34 @@ export function findVerdicts(rules: readonly AnalyzedRule[], methods: readonly A
   // The parts of a set that other rules single out come before the set itself.
   const add = (set: LoginSet): void => {
     if (verdicts.has(formatSet(set))) return;
-    for (const other of sets) {
+    const verdict = judge(set);
+    for (const { set: other, rule } of findOverlapping(set)) {
+      // Only an earlier rule of another kind can keep a part from the rule that the whole reaches.
+      if (verdict.isReached && (methods.includes(rule.method) || rule.line > verdict.rule.line)) continue;
       const part = intersect(set, other);
       if (part !== null && part !== 'unknown' && !isSame(part, set)) add(part);
     }
-    verdicts.set(formatSet(set), judge(set));
+    verdicts.set(formatSet(set), verdict);
   };
   for (const { set } of sets.map(judge).toSorted((a, b) => a.rule.line - b.rule.line)) add(set);
   return [...verdicts.values()];
+}
+
+/**
+ * Returns a function that lists, in their order, the items whose set may overlap with a given one. An agent that
+ * compared all pairs of sets in a long file would miss its lease.
+ */
+export function indexByName<Item extends { readonly set: LoginSet }>(
+  items: readonly Item[],
+): (set: LoginSet) => readonly Item[] {
+  const narrow = (list: readonly Item[], field: keyof LoginSet, by: AccessName): readonly Item[] =>
+    by.kind === 'name' ? list.filter(({ set: { [field]: own } }) => own.kind !== 'name' || own.name === by.name) : list;
+  const byDatabase = new Map<string | null, readonly Item[]>();
+  return ({ database, role }) => {
+    const list = byDatabase.get(nameOf(database)) ?? narrow(items, 'database', database);
+    byDatabase.set(nameOf(database), list);
+    return narrow(list, 'role', role);
+  };
 }
 
 /** Returns null if no login is in both sets, and `unknown` if only role memberships can tell. */

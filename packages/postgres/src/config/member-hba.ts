@@ -12,6 +12,7 @@ import {
   contains,
   findVerdicts,
   formatSet,
+  indexByName,
   intersect,
   type LoginSet,
   type Verdict,
@@ -49,7 +50,8 @@ function renderMemberRules(given: readonly AccessRule[], hasMachineTls: boolean)
 
 /** The logins for which a router needs another method than a rule gives to direct clients. */
 interface RouterNeed {
-  readonly verdicts: readonly Verdict[];
+  /** Returns the verdicts that may concern a set. */
+  readonly find: (set: LoginSet) => readonly Verdict[];
   readonly method: string;
 }
 
@@ -63,8 +65,9 @@ function renderWithMachineTls(
   password: string,
 ): readonly string[] {
   // The router has no password of such a client. The machine's certificate takes the place of the client's.
-  const trust = { verdicts: findVerdicts(rules, ['cert']), method: 'trust' };
+  const trust = { find: indexByName(findVerdicts(rules, ['cert'])), method: 'trust' };
   const withMd5 = findVerdicts(rules, ['md5']);
+  const anyPassword = { find: indexByName(withPassword), method: password };
 
   const split = (rule: AnalyzedRule, set: LoginSet, own: string, needs: readonly RouterNeed[]): readonly string[] => {
     const [need, ...otherNeeds] = needs;
@@ -73,9 +76,10 @@ function renderWithMachineTls(
       isReached
         ? [formatLine('hostssl', part, rule.address, `${need.method} clientcert=verify-ca`)]
         : split(rule, part, own, otherNeeds);
-    const whole = need.verdicts.find(verdict => contains(verdict.set, set));
+    const verdicts = need.find(set);
+    const whole = verdicts.find(verdict => contains(verdict.set, set));
     if (whole === undefined) return render(set, false);
-    const earlier = need.verdicts.slice(0, need.verdicts.indexOf(whole));
+    const earlier = verdicts.slice(0, verdicts.indexOf(whole));
     const parts = earlier.flatMap(({ set: other, isReached, rule: decisive }, index): [LoginSet, boolean][] => {
       const part = intersect(set, other);
       if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
@@ -108,11 +112,11 @@ function renderWithMachineTls(
     // A member does not know the authority of the clients' certificates, so it rejects those clients.
     const own = rule.clientCert === null ? method : 'reject';
     const needs: RouterNeed[] = [trust];
-    if (own === 'reject') needs.push({ verdicts: withPassword, method: password });
+    if (own === 'reject') needs.push(anyPassword);
     // A later `md5` rule that names no role is not taken as a sign of MD5 passwords.
     const isMd5Likely = ({ isReached, rule: { line, roles } }: Verdict): boolean =>
       !isReached || line < rule.line || roles.some(({ kind }) => kind === 'name');
-    if (own === 'scram-sha-256') needs.push({ verdicts: withMd5.filter(isMd5Likely), method: 'md5' });
+    if (own === 'scram-sha-256') needs.push({ find: indexByName(withMd5.filter(isMd5Likely)), method: 'md5' });
     return rule.sets.flatMap(set => [
       ...(type === 'hostnossl' ? [] : split(rule, set, own, needs)),
       // As without access rules, only the member's own machine may connect without TLS.
