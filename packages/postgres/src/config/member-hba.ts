@@ -52,6 +52,8 @@ function renderMemberRules(given: readonly AccessRule[], hasMachineTls: boolean)
 interface RouterNeed {
   /** Returns the verdicts that may concern a set. */
   readonly find: (set: LoginSet) => readonly Verdict[];
+  /** The methods of the rules that cause the need. */
+  readonly methods: readonly string[];
   readonly method: string;
 }
 
@@ -65,9 +67,9 @@ function renderWithMachineTls(
   password: string,
 ): readonly string[] {
   // The router has no password of such a client. The machine's certificate takes the place of the client's.
-  const trust = { find: indexByName(findVerdicts(rules, ['cert'])), method: 'trust' };
+  const trust = { find: indexByName(findVerdicts(rules, ['cert'])), methods: ['cert'], method: 'trust' };
   const withMd5 = findVerdicts(rules, ['md5']);
-  const anyPassword = { find: indexByName(withPassword), method: password };
+  const anyPassword = { find: indexByName(withPassword), methods: ['md5', 'scram-sha-256'], method: password };
 
   const split = (rule: AnalyzedRule, set: LoginSet, own: string, needs: readonly RouterNeed[]): readonly string[] => {
     const [need, ...otherNeeds] = needs;
@@ -85,6 +87,12 @@ function renderWithMachineTls(
       if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
       const isMatchedEarlier = decisive.line < rule.line && decisive.address === 'all' && decisive.type !== 'hostnossl';
       if (!isReached || isMatchedEarlier) return [];
+      // A login that is in both sets never gets to a rule that this one covers.
+      const isHidden = ({ method, line, origins, sets }: AnalyzedRule): boolean =>
+        !need.methods.includes(method) ||
+        (line > rule.line && (origins & ~rule.origins) === 0n) ||
+        sets.every(each => intersect(each, other) === null);
+      if (rules.every(isHidden)) return [];
       // No line can match a role only if it is in a group, so one of the two sets stands in for their intersection.
       const widen = ({ database, role }: LoginSet, by: LoginSet): [LoginSet, boolean][] => [
         [{ database: database.kind === 'all' ? by.database : database, role }, true],
@@ -116,7 +124,8 @@ function renderWithMachineTls(
     // A later `md5` rule that names no role is not taken as a sign of MD5 passwords.
     const isMd5Likely = ({ isReached, rule: { line, roles } }: Verdict): boolean =>
       !isReached || line < rule.line || roles.some(({ kind }) => kind === 'name');
-    if (own === 'scram-sha-256') needs.push({ find: indexByName(withMd5.filter(isMd5Likely)), method: 'md5' });
+    if (own === 'scram-sha-256')
+      needs.push({ find: indexByName(withMd5.filter(isMd5Likely)), methods: ['md5'], method: 'md5' });
     return rule.sets.flatMap(set => [
       ...(type === 'hostnossl' ? [] : split(rule, set, own, needs)),
       // As without access rules, only the member's own machine may connect without TLS.
