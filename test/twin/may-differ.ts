@@ -189,7 +189,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'A role that is dropped, changes its password, or loses the right to log in while its clients are connected',
-    how: 'Its clients share the existing server connections, and wait if those are busy. When the last one to the primary is gone, for example after a failover, or stays pinned for five seconds, the clients are disconnected with 28P01 or 28000.',
+    how: 'Its clients share the existing server connections, and wait if those are busy. When the last one to the primary is gone, for example after a failover or a migration that defines code which leaves session state, or stays pinned for five seconds, the clients are disconnected with 28P01 or 28000.',
     why: 'The server no longer accepts the old credentials.',
     allows: ({ plain, router }) => ['28P01', '28000'].some(code => hasError(router, code) && !hasError(plain, code)),
   },

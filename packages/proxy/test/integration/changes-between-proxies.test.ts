@@ -16,6 +16,7 @@ import { until } from '../../../../test/support/wait.ts';
 import { ProxyPeers } from '../../src/peers/proxy-peers.ts';
 import { createSingleWorkerContext } from '../../src/workers/worker-context.ts';
 
+const WRITE = 'INSERT INTO visits DEFAULT VALUES;';
 const SET_TENANT = "PERFORM set_config('app.tenant', 'acme', false); SET ROLE staff; PERFORM pg_advisory_lock(7);";
 const STATE_SQL = "SELECT current_user AS role, nullif(current_setting('app.tenant', true), '') AS tenant";
 
@@ -40,7 +41,7 @@ async function queryInWrite(client: pg.Client, text: string): Promise<unknown> {
 
 /** Returns a new client once the proxy has read the present catalog. Until then, it audits every statement. */
 async function connectAfterPoll(): Promise<pg.Client> {
-  const client = await connectClient(serving);
+  const client = await connectClient(serving, { options: '-c search_path=api,public' });
   const name = `known_${process.hrtime.bigint()}`;
   await sql(serving.primary, `CREATE FUNCTION ${name}() RETURNS int STABLE RETURN 1`);
   await until('a read on the replica', async () => {
@@ -59,9 +60,9 @@ const whenLockIsReleased = (): Promise<unknown> =>
 
 test('G10: state from a function that has just changed through another proxy stays with its client', async () => {
   const migration = await connectClient(migrating);
-  await migration.query(define('enter', 'INSERT INTO visits DEFAULT VALUES;'));
+  await migration.query(define('enter', WRITE));
   const acme = await connectAfterPoll();
-  await migration.query(define('enter', `INSERT INTO visits DEFAULT VALUES; ${SET_TENANT}`));
+  await migration.query(define('enter', WRITE + SET_TENANT));
   await acme.query('SELECT enter()');
   expect(await queryInWrite(await connectAfterPoll(), STATE_SQL)).toEqual({ role: 'postgres', tenant: null });
   expect(await queryInWrite(acme, STATE_SQL)).toEqual({ role: 'staff', tenant: 'acme' });
@@ -70,14 +71,20 @@ test('G10: state from a function that has just changed through another proxy sta
 });
 
 test.each([
-  ['a function', define('changed', ''), define('changed', SET_TENANT), 'SELECT changed()'],
+  ['a function', define('changed', WRITE), define('changed', WRITE + SET_TENANT), 'SELECT changed()'],
+  [
+    'a swap of schemas',
+    `CREATE SCHEMA api; CREATE SCHEMA next; ${define('api.go', WRITE)}; ${define('next.go', WRITE + SET_TENANT)}`,
+    'ALTER SCHEMA api RENAME TO former; ALTER SCHEMA next RENAME TO api',
+    'SELECT go()',
+  ],
   [
     'a trigger with a known function',
     `CREATE TABLE orders (); ${define('on_order', `${SET_TENANT} RETURN NULL;`, 'trigger')}`,
     'CREATE TRIGGER t AFTER INSERT ON orders EXECUTE FUNCTION on_order()',
     'INSERT INTO orders DEFAULT VALUES',
   ],
-])('G10: %s that is defined directly leaves no state on a backend', async (_what, before, change, call) => {
+])('G10: %s that bypasses the router leaves no state on a backend', async (_what, before, change, call) => {
   await sql(serving.primary, before);
   const acme = await connectAfterPoll();
   await sql(serving.primary, change);
@@ -100,16 +107,14 @@ test('a client keeps its sequence values across a migration that defines code wi
 
 test('new code without state closes no backend', async () => {
   const client = await connectAfterPoll();
-  const listBackends = () =>
-    sql(
-      serving.primary,
-      "SELECT pid FROM pg_stat_activity WHERE usename = 'postgres' AND datname = 'postgres' AND query !~ 'pg_stat_activity'",
-    );
-  await queryInWrite(client, 'SELECT');
-  const before = await listBackends();
+  const backend = await queryInWrite(
+    client,
+    "SELECT pid FROM pg_locks WHERE relation = 'visits'::regclass AND mode = 'RowExclusiveLock'",
+  );
+  await client.end();
   await sql(serving.primary, `${define('harmless', '')}; ALTER TABLE visits ADD note text`);
   await connectAfterPoll();
-  expect(await listBackends()).toEqual(expect.arrayContaining([...before]));
+  expect(await sql(serving.primary, 'SELECT pid FROM pg_stat_activity')).toContainEqual(backend);
 });
 
 test("another proxy's idle backends do not prevent DROP DATABASE", async () => {

@@ -678,9 +678,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * connection until it pauses, because it may be about to call currval().
    */
   retireConnectionsUsedSince(sinceMs: number): void {
-    for (const [connection, { state }] of [...this.#states.records]) {
-      if (connection instanceof AbortController || (state === 'idle' && connection.idleSinceMs < sinceMs)) continue;
-      if (connection.isPrivate) continue;
+    const reviews: (() => void)[] = [];
+    for (const [connection, { state }] of this.#states.records) {
+      if (connection instanceof AbortController || connection.isPrivate) continue;
+      if (state === 'idle' && connection.idleSinceMs < sinceMs) continue;
       connection.makePrivate();
       const endMs = performance.now() + MAX_PRIVATE_MS;
       const review = (): void => {
@@ -694,8 +695,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
         this.#reusableConnections.delete(connection);
         this.#closeIdle(connection);
       };
-      review();
+      reviews.push(review);
     }
+    // Closing a connection may hand another to a waiter, so all are marked first.
+    for (const review of reviews) review();
   }
 
   isReusable(connection: BackendConnection): boolean {

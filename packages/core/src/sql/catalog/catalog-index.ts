@@ -146,14 +146,21 @@ export class CatalogIndex {
   }
 
   /**
-   * Replaces the changed parts, and returns the IDs of the objects that are new or have another definition. The first
+   * Replaces the changed parts, and returns the IDs of the objects that are new, renamed or redefined. The first
    * load returns none. Any `CatalogSnapshot` of this index is invalid afterwards.
    */
   apply(changes: CatalogChanges): readonly string[] {
     const before = this.fingerprint.size === 0 ? null : new Set(this.#listDefinitions(changes).keys());
+    const renamed = changes.access?.schemas.filter(([oid, name]) => name !== (this.access.getSchemaName(oid) ?? name));
     this.#replaceParts(changes);
     if (before === null) return [];
-    return [...this.#listDefinitions(changes)].flatMap(([definition, id]) => (before.has(definition) ? [] : id));
+    const ids = [...this.#listDefinitions(changes)].flatMap(([definition, id]) => (before.has(definition) ? [] : id));
+    if (!renamed?.length) return ids;
+    const schemas = new Set(renamed.map(([oid]) => oid));
+    for (const table of [this.functions, this.relations, this.types, this.operators])
+      for (const { id, schema } of table.values())
+        if (schemas.has(schema)) ids.push(id, ...(id.startsWith('r') ? [`w${id.slice(1)}`] : []));
+    return ids;
   }
 
   /** Maps a text for each definition in the changed parts to its object's ID. Temporary objects are left out. */
