@@ -5,6 +5,7 @@ import { performance } from 'node:perf_hooks';
 import { provesStall, type RouteReason } from '@understudy/core/routing';
 import { recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { type RequestDescription } from '../requests/description/request-description.ts';
 import type { CountedResponse } from './read-counter.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -25,6 +26,7 @@ const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
  *
  * @param isStandalone true if the client is in a transaction, but the server ran the read in autocommit mode
  * @param execution null if the server ran the read for another client, and so must not count it twice
+ * @param description the request's, if the caller has it
  */
 export function completeRequest(
   { context, state, readCounter }: SessionComponents<'context' | 'state' | 'readCounter'>,
@@ -32,20 +34,22 @@ export function completeRequest(
   reason: RouteReason,
   isStandalone: boolean,
   execution: Execution | null,
+  description?: RequestDescription,
 ): void {
   const { freshness, stats, statementSampler } = context;
   const { request, connection } = completion;
   const { member, role } = connection;
   state.recordCompletionOn(role);
-  if (role === 'replica') freshness.recordReplicaRead(member, state.consistencyState);
-  else if (!describeRequest(request).isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState);
+  const onPrimary = role === 'primary' ? (description ?? describeRequest(request)) : null;
+  if (onPrimary === null) freshness.recordReplicaRead(member, state.consistencyState);
+  else if (!onPrimary.isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState);
   if (isStandalone) state.applyStandaloneRead(request, completion.failed);
   if (execution === null) return void (stats.totals.sharedReads += 1);
 
   const nowMs = performance.now();
   const runMs = nowMs - execution.sentAtMs;
   const text = request.texts[0];
-  const isWrite = role === 'primary' && describeRequest(request).mayWrite;
+  const isWrite = onPrimary?.mayWrite === true;
   readCounter.count(completion, reason);
   freshness.onReadFinished(member, runMs, nowMs);
   stats.recordResponseTime(member, runMs);

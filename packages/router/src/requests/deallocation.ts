@@ -19,7 +19,7 @@ export function getDeallocatedName({ parsed }: StatementCacheEntry): string | nu
  * Returns the statement name if the text has one `DEALLOCATE name`, and otherwise only SAVEPOINT and RELEASE. psqlODBC
  * sends this in a transaction, so that an error would not abort it.
  */
-function getNameDeallocatedAmongSavepoints({ parsed: { statements, effects } }: StatementCacheEntry): string | null {
+export function getNameDeallocatedByQuery({ parsed: { statements, effects } }: StatementCacheEntry): string | null {
   const [effect] = effects;
   if (effect?.kind !== 'deallocate') return null;
   const savepointCommands = statements.filter(
@@ -27,9 +27,6 @@ function getNameDeallocatedAmongSavepoints({ parsed: { statements, effects } }: 
   );
   return savepointCommands.length === statements.length - 1 ? effect.name : null;
 }
-
-export const getNameDeallocatedByQuery = (sql: StatementCacheEntry): string | null =>
-  getDeallocatedName(sql) ?? getNameDeallocatedAmongSavepoints(sql);
 
 /**
  * Returns the prepared DEALLOCATE as it must run now. The text that a backend needs depends on whether the name belongs

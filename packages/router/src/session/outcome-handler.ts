@@ -108,8 +108,15 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request, connection, sentAtMs, bytes } = entry;
     const onServerMs = Math.max(0, performance.now() - sentAtMs - context.positions.getRoundTripMs(connection.member));
     const serviceMs = estimateDurationOnIdleServerMs(onServerMs, connection.pool?.busyCount ?? 1);
-    completeRequest(this.#components, entry, entry.reason, entry.isStandalone, { sentAtMs, bytes, serviceMs });
     const description = describeRequest(request);
+    completeRequest(
+      this.#components,
+      entry,
+      entry.reason,
+      entry.isStandalone,
+      { sentAtMs, bytes, serviceMs },
+      description,
+    );
     const isSettled = description.soleEffect !== null && state.status === 'I' && !state.settings.needsReadBack;
     const names = entry.failed
       ? customSettingNamesDefinedBy(bindSettingNames(getAttemptedSessionEffects(entry, state.status), request))
@@ -205,7 +212,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // A signal to that process must reach this client's statements, and no other's.
     if (description.readsBackendPid && !entry.failed) state.pins.add('its process ID');
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary', sideEffects);
-    if (state.applyPrimaryCompletion(entry, status, sideEffects)) {
+    if (state.applyPrimaryCompletion(entry, status, sideEffects, description)) {
       context.freshness.recordCommit(state.consistencyState);
       this.#trackAsynchronousCommit(entry);
     }

@@ -383,9 +383,13 @@ class State {
    * Updates the session after a request has completed on the primary. Returns true if the request may have committed a
    * write. The result errs towards true: it is also true when a transaction that wrote ends with a rollback.
    */
-  applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
+  applyPrimaryCompletion(
+    inFlight: InFlightRequest,
+    status: TransactionStatus,
+    sideEffects: SideEffectLevel,
+    description: RequestDescription = describeRequest(inFlight.request),
+  ): boolean {
     const { request } = inFlight;
-    const description = describeRequest(request);
     const { mayWrite, mayWriteDespiteClassification, endsTransaction, hasCommit, checkout } = description;
     const effects = this.#applyCompletedRequest(inFlight, description, status);
     const counted = findPinCountChange(inFlight);
