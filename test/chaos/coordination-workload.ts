@@ -124,8 +124,9 @@ export class CoordinationWorkload {
           client ??= await this.#connect();
           await step(client, n);
         } catch (error) {
-          const { code, message } = error as pg.DatabaseError;
-          const reconnects = hasSessionState || client?.hasLostLocks;
+          const { code, message, severity } = error as pg.DatabaseError;
+          const isCommitInDoubt = code === '08007' && severity === 'FATAL';
+          const reconnects = hasSessionState || client?.hasLostLocks || isCommitInDoubt;
           const isExpected = code === undefined ? reconnects && client?.isClosed : EXPECTED_CODES.has(code);
           if (!isExpected) this.unexpectedErrors.push(`coordination: ${code ?? 'no code'} ${message}`);
           await sleep(PAUSE_MS);

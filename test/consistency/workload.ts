@@ -131,12 +131,13 @@ export class Workload extends WorkloadStats {
    * writer's counter is read before and after the write, to check that the primary shows what the replica has shown.
    */
   async #increment(key: number): Promise<void> {
-    const connection = await this.#connect('transaction');
-    const { client } = connection;
+    let connection = await this.#connect('transaction');
+    let { client } = connection;
     const table = this.#counterTable;
     const read = async (sql: string, id: number): Promise<{ value: number; port: number }> =>
       (await client.query(sql, [id])).rows[0];
     for (let n = 0, acknowledged = 0; !this.#stopped; n++) {
+      let isCommitting = false;
       try {
         await client.query('begin');
         if (n % 2 === 1) await client.query('savepoint s');
@@ -149,14 +150,22 @@ export class Workload extends WorkloadStats {
         );
         await client.query(`update ${table} set value = $2 where key = $1`, [key, value + 1]);
         await this.#readCounter(connection, n % WRITERS, read);
+        isCommitting = true;
         await client.query('commit');
         acknowledged = value + 1;
         this.writes += 1;
       } catch (error) {
         // A transaction that a failover interrupts may fail with 40001, and may have read a commit that was lost.
-        if ((error as { code?: string }).code !== '40001') this.recordFailedWrite(error as Error);
+        const { code, severity } = error as pg.DatabaseError;
+        const isInDoubt = isCommitting && code === '08007' && severity === 'FATAL';
+        if (code !== '40001' && !isInDoubt) this.recordFailedWrite(error as Error);
         connection.seen.clear();
-        await client.query('rollback');
+        if (isInDoubt) {
+          // The router closes the connection of a COMMIT with an unknown outcome.
+          client.removeAllListeners('error').on('error', () => undefined);
+          connection = await this.#connect('transaction');
+          client = connection.client;
+        } else await client.query('rollback');
       }
       await pause();
     }
