@@ -78,7 +78,9 @@ describe('a transaction that held locks on the lost primary', () => {
     for (const replica of fixture.replicas) await replica.server.stopReceivingWal(5_000);
     const c = await connectClient(fixture);
     await runStatements(c, ['begin', 'insert into post default values returning id']);
-    await failOverBehindOtherRouter(async () => (await connect(n2)).query(draw));
+    // The failover advances the sequence, so this stands for one that it had to leave out.
+    const rewind = "SELECT setval('post_id_seq', 1, false)";
+    await failOverBehindOtherRouter(async () => (await connect(n2)).query(`${rewind}; ${draw}`));
     expect(await commit(c)).toEqual(NOT_CONTINUED);
   });
 

@@ -151,7 +151,7 @@ function testFailover(write: string, unverifiableWrite?: string): void {
     expect(await sql(n2, 'SELECT name FROM plain ORDER BY id')).toEqual([{ name: 'b' }, { name: 'c' }]);
     if (unverifiableWrite)
       await expect(other.query('COMMIT')).rejects.toMatchObject({
-        code: '57P01',
+        code: '40001',
         detail: expect.stringContaining('might store other values'),
       });
   });
