@@ -105,6 +105,34 @@ test('a client keeps its sequence values across a migration that defines code wi
   expect((await client.query('SELECT lastval()::int')).rows).toEqual([{ lastval: 1 }]);
 });
 
+test.each([
+  ['a new password', 'rotated', "PASSWORD 'new'"],
+  ['NOLOGIN', 'disabled', 'NOLOGIN'],
+])('after %s, clients keep working across new code with state, and see none of it', async (_what, user, change) => {
+  await sql(serving.primary, `CREATE ROLE ${user} LOGIN PASSWORD 'old' IN ROLE staff; ${define(user, WRITE)}`);
+  await connectAfterPoll();
+  const login = { user, password: 'old' };
+  const [acme, other] = [await connectClient(serving, login), await connectClient(serving, login)];
+  await sql(serving.primary, `ALTER ROLE ${user} ${change}; ${define(user, WRITE + SET_TENANT)}`);
+  await acme.query(`SELECT ${user}()`);
+  await acme.end();
+  await whenLockIsReleased();
+  expect(await queryInWrite(other, STATE_SQL)).toEqual({ role: user, tenant: null });
+});
+
+test('a client without a valid password waits for the backend that another client keeps after new code', async () => {
+  await sql(serving.primary, "CREATE ROLE waiting LOGIN PASSWORD 'old' IN ROLE staff");
+  await connectAfterPoll();
+  const login = { user: 'waiting', password: 'old' };
+  const [first, second] = [await connectClient(serving, login), await connectClient(serving, login)];
+  const migration = await connectClient(serving);
+  await sql(serving.primary, "ALTER ROLE waiting PASSWORD 'new'");
+  await first.query(WRITE);
+  await migration.query(define('not_called', SET_TENANT));
+  await connectAfterPoll();
+  expect(await queryInWrite(second, STATE_SQL)).toEqual({ role: 'waiting', tenant: null });
+});
+
 test('new code without state closes no backend', async () => {
   const client = await connectAfterPoll();
   const backend = await queryInWrite(

@@ -399,8 +399,8 @@ class Connection implements FrameHandler {
     if (lastSession !== null && lastSession !== this.leftovers.lastSession) this.sharedUntilMs = this.idleSinceMs;
   }
 
-  makePrivate(): void {
-    this.isPrivate = true;
+  setPrivate(isPrivate: boolean): void {
+    this.isPrivate = isPrivate;
   }
 
   /** Records the settings that the backend has accepted or reported. */

@@ -3,7 +3,8 @@
 
 import { type OwnerField, type RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import { SettingValueMap } from '../backend/settings-set.ts';
+import { CLEANUP_TIMEOUT_MS, resetConnection } from '../backend/reset-connection.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { CheckoutCriteria, PendingCheckout } from '../pool/pool.ts';
 import { BackendPool } from '../pool/pool.ts';
@@ -13,8 +14,6 @@ import type { SessionContext } from './session-context.ts';
 
 /** Number of requests that a session may run on one checkout while other clients wait for a connection. */
 const FAIR_SHARE_REQUESTS = 64;
-/** Timeout for cleaning a connection after its client has disconnected. */
-const CLEANUP_TIMEOUT_MS = 5_000;
 
 /** All connections that a session has to itself. Lanes and snapshot holders are shared, and belong to no session. */
 export class SessionBackends {
@@ -251,28 +250,6 @@ export class SessionBackends {
     if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (isClean) this.#context.pools.release(primary);
       else primary.discard(new Error('the client is gone'));
-    } else void resetAndRelease(primary, this.#context);
-  }
-}
-
-/** Resets a connection to its state after login, and returns it to the pool. */
-async function resetAndRelease(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
-  connection.checkIn();
-  const timer = setTimeout(
-    () => connection.discard(new Error('the connection could not be cleaned in time')),
-    CLEANUP_TIMEOUT_MS,
-  );
-  try {
-    if (connection.status !== 'I') await connection.query('ROLLBACK');
-    await connection.query('DISCARD ALL');
-    connection.statementCache.forgetAll();
-    connection.statementCache.onTransactionEnd();
-    connection.confirmSettings(SettingValueMap.EMPTY);
-    connection.record({ kind: 'all-discarded' });
-    pools.release(connection);
-  } catch (error) {
-    connection.discard(error as Error);
-  } finally {
-    clearTimeout(timer);
+    } else void resetConnection(primary).then(() => this.#context.pools.release(primary));
   }
 }

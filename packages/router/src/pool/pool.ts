@@ -14,6 +14,7 @@ import {
 import { classifyFatalError } from '../backend/close-reason.ts';
 import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
 import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
+import { resetConnection } from '../backend/reset-connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { poolQueueFullError, poolQueueTimeoutError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
@@ -137,6 +138,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * released.
    */
   #reusableConnections = new WeakSet<BackendConnection>();
+  /** Checked-out connections that may have unknown state. See {@link retireConnectionsUsedSince}. */
+  readonly #retired = new WeakSet<BackendConnection>();
+  /** Pending while a connection is opened to learn whether the server still admits the pool's login. */
+  #loginCheck: Promise<void> | null = null;
   #closed = false;
   /** Runs while the pool opens no connection, because the server has refused one. */
   #openBackoff: NodeJS.Timeout | null = null;
@@ -505,6 +510,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
     if (this.#closed || isUnusable || isOverLimit(this))
       return connection.discard(new Error('the connection cannot be used again'));
+    if (this.#retired.has(connection)) return void this.#closeOrReset(connection);
     const isExpired = this.#isExpired(connection, connection.idleSinceMs);
     if ((isExpired && !this.#needsSuccessor()) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
@@ -513,6 +519,25 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#idle.add(connection);
     this.#budget.addIdle(this, connection);
     if (isExpired) this.#renew(connection);
+  }
+
+  /**
+   * Only closing a connection removes all state, such as the names of custom settings. But clients whose password has
+   * changed could get no other, so theirs is reset. It stays checked out meanwhile, which makes them wait for it.
+   */
+  async #closeOrReset(connection: BackendConnection): Promise<void> {
+    const { role, user } = this.key;
+    if (role === 'replica' || user.clientCount === 0) return connection.end();
+    if (user.isCurrent && this.limits.every(limit => limit === this.ownLimit || limit.used < limit.max))
+      this.#loginCheck ??= this.#open(null, Promise.resolve()).finally(() => {
+        this.#loginCheck = null;
+      });
+    await this.#loginCheck;
+    if (!this.#hasIrreplaceableConnections) return connection.end();
+    await resetConnection(connection);
+    this.#retired.delete(connection);
+    connection.setPrivate(false);
+    this.release(connection);
   }
 
   /** True if the clients can write on only one connection. Their password may have changed since it opened. */
@@ -593,11 +618,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.invalidateConnections();
   }
 
-  async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
-    const { criteria } = waiter;
+  /** Without a waiter, the connection goes to the pool. Never rejects. */
+  async #open(waiter: PoolWaiter | null, hasRoom: Promise<unknown>): Promise<void> {
     const abort = new AbortController();
     const { signal } = abort;
-    const use: CheckoutUse = criteria.isFallbackRead ? 'fallback-read' : 'ordinary';
+    const use: CheckoutUse = waiter?.criteria.isFallbackRead ? 'fallback-read' : 'ordinary';
     this.#states.set(abort, 'opening', use);
     try {
       await Promise.race([hasRoom, once(signal, 'abort')]);
@@ -611,8 +636,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       connection.joinPool(this);
       this.#observer.onOpened(connection);
       this.#reusableConnections.add(connection);
-      if (this.#closed) waiter.settle(new CheckoutSuperseded());
-      if (waiter.isDone) this.release(connection);
+      if (this.#closed) waiter?.settle(new CheckoutSuperseded());
+      if (waiter === null || waiter.isDone) this.release(connection);
       else waiter.settle(connection);
     } catch (error) {
       this.#states.set(abort, null);
@@ -626,12 +651,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * Handles a failure to open a connection. The waiter is queued again if one of the router's connections may serve it
    * or make room for it later. Otherwise the waiter fails with the error.
    */
-  #onOpenFailed(waiter: PoolWaiter, error: Error): void {
+  #onOpenFailed(waiter: PoolWaiter | null, error: Error): void {
     if (isLoginRevoked(error) && !this.#closed && error !== this.#revocation?.error) {
       this.#revocation = { error, atMs: performance.now() };
       this.#observer.onLoginRevoked(error as LoginRefused);
     }
-    if (this.#closed || waiter.isDone) return waiter.settle(new CheckoutSuperseded());
+    if (this.#closed || waiter === null || waiter.isDone) return waiter?.settle(new CheckoutSuperseded());
     const code = error instanceof LoginRefused ? error.fields.code : null;
     // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be
     // opened for them, so they wait for one of the existing connections. After a changed default, they can instead
@@ -641,8 +666,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const waitedMs = performance.now() - waiter.queuedAtMs;
     const awaitsPin =
       this.#states.counts['set-aside'] > 0 && this.idleCount === 0 && waitedMs < REVOKED_LOGIN_PIN_WAIT_MS;
-    const waitsForExisting =
-      isLoginRevoked(error) && (this.busyCount > 0 || awaitsPin) && (mayWaitLong || waitedMs < REVOKED_LOGIN_WAIT_MS);
+    const willBeFree = this.busyCount > 0 || awaitsPin || this.#idle.all.some(idle => idle.isPrivate);
+    const waitsForExisting = isLoginRevoked(error) && willBeFree && (mayWaitLong || waitedMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
     if (!canUseIdle && !waitsForExisting && !full?.used && !full?.exits.size) return waiter.settle(error);
@@ -673,16 +698,16 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   /**
-   * Closes the connections that may have unknown state from a use after `sinceMs` (monotonic clock), each when it is
-   * released. If only one session has used a connection meanwhile, any state is its own. That session keeps the
-   * connection until it pauses, because it may be about to call currval().
+   * Closes or resets the connections that may have unknown state from a use after `sinceMs` (monotonic clock), each
+   * when it is released. If only one session has used a connection meanwhile, any state is its own. That session keeps
+   * the connection until it pauses, because it may be about to call currval().
    */
   retireConnectionsUsedSince(sinceMs: number): void {
     const reviews: (() => void)[] = [];
     for (const [connection, { state }] of this.#states.records) {
       if (connection instanceof AbortController || connection.isPrivate) continue;
       if (state === 'idle' && connection.idleSinceMs < sinceMs) continue;
-      connection.makePrivate();
+      connection.setPrivate(true);
       const endMs = performance.now() + MAX_PRIVATE_MS;
       const review = (): void => {
         const isIdle = this.#states.records.get(connection)?.state === 'idle';
@@ -692,8 +717,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
           !hasNoSequenceOwner(connection) &&
           performance.now() < Math.min(endMs, isIdle ? connection.idleSinceMs + PRIVATE_IDLE_MS : endMs);
         if (isNeeded) return void setTimeout(review, PRIVATE_IDLE_MS / 10).unref();
-        this.#reusableConnections.delete(connection);
-        this.#closeIdle(connection);
+        this.#retired.add(connection);
+        if (isIdle) this.release(this.#take(connection, {})!);
       };
       reviews.push(review);
     }
@@ -702,7 +727,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   isReusable(connection: BackendConnection): boolean {
-    return this.#reusableConnections.has(connection);
+    return this.#reusableConnections.has(connection) && !this.#retired.has(connection);
   }
 
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean, wasRunning: boolean): void {
