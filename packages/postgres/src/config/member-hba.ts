@@ -85,14 +85,15 @@ function renderWithMachineTls(
     const parts = earlier.flatMap(({ set: other, isReached, rule: decisive }, index): [LoginSet, boolean][] => {
       const part = intersect(set, other);
       if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
-      const isMatchedEarlier = decisive.line < rule.line && decisive.address === 'all' && decisive.type !== 'hostnossl';
-      if (!isReached || isMatchedEarlier) return [];
+      const matchesFirst = ({ line, address, type }: AnalyzedRule): boolean =>
+        line < rule.line && address === 'all' && type !== 'hostnossl';
+      if (!isReached || matchesFirst(decisive)) return [];
       // A login that is in both sets never gets to a rule that this one covers.
       const isHidden = ({ method, line, origins, sets }: AnalyzedRule): boolean =>
         !need.methods.includes(method) ||
         (line > rule.line && (origins & ~rule.origins) === 0n) ||
-        sets.every(each => intersect(each, other) === null);
-      if (rules.every(isHidden)) return [];
+        !(need === trust ? sets.some(each => contains(each, other)) : overlaps(sets, other));
+      if (rules.every(each => matchesFirst(each) || isHidden(each))) return [];
       // No line can match a role only if it is in a group, so one of the two sets stands in for their intersection.
       const widen = ({ database, role }: LoginSet, by: LoginSet): [LoginSet, boolean][] => [
         [{ database: database.kind === 'all' ? by.database : database, role }, true],
@@ -103,19 +104,25 @@ function renderWithMachineTls(
           line < whole.rule.line &&
           method !== 'reject' &&
           (origins & rule.origins) !== 0n &&
-          sets.some(each => intersect(each, other) !== null),
+          overlaps(sets, other),
       );
       if (own === 'reject' && need !== trust && hidesLaterRule) return widen(set, other);
-      const hidesRefusal = earlier
-        .slice(0, index)
-        .some(each => !each.isReached && each.rule.line > rule.line && intersect(each.set, other) !== null);
+      const hidesRefusal =
+        need === trust
+          ? rules.some(
+              ({ line, method, sets }) =>
+                line > rule.line && method !== 'cert' && line < decisive.line && overlaps(sets, other),
+            )
+          : earlier
+              .slice(0, index)
+              .some(each => !each.isReached && each.rule.line > rule.line && overlaps([each.set], other));
       return hidesRefusal ? [] : widen(other, set);
     });
     const needed = parts.slice(0, parts.findLastIndex(([, isReached]) => isReached !== whole.isReached) + 1);
     return [...needed.flatMap(([part, isReached]) => render(part, isReached)), ...render(set, whole.isReached)];
   };
 
-  const lines = rules.flatMap(rule => {
+  const lines = moveRefusalsUp(rules).flatMap(rule => {
     const { type, address, method } = rule;
     // A member does not know the authority of the clients' certificates, so it rejects those clients.
     const own = rule.clientCert === null ? method : 'reject';
@@ -136,6 +143,26 @@ function renderWithMachineTls(
   });
   return [...new Set(lines)];
 }
+
+/**
+ * Moves each rule that rejects logins from every address up to the last rule that may admit them. A `trust` line for a
+ * group, under a rule in between, would also match these logins.
+ */
+function moveRefusalsUp(rules: readonly AnalyzedRule[]): readonly AnalyzedRule[] {
+  const admitting = rules.filter(({ method }) => method !== 'reject');
+  const findAdmitting = indexByName(admitting.flatMap(({ line, sets }) => sets.map(set => ({ line, set }))));
+  const placed = rules.flatMap(rule => {
+    if (rule.method !== 'reject' || rule.address !== 'all' || rule === rules.at(-1)) return { rule, place: rule.line };
+    return rule.sets.map(set => {
+      const last = findAdmitting(set).findLast(each => each.line < rule.line && overlaps([each.set], set));
+      return { rule: { ...rule, sets: [set] }, place: last?.line ?? 0 };
+    });
+  });
+  return placed.toSorted((a, b) => a.place - b.place).map(({ rule }) => rule);
+}
+
+const overlaps = (sets: readonly LoginSet[], other: LoginSet): boolean =>
+  sets.some(each => intersect(each, other) !== null);
 
 function formatLine(type: AccessRule['type'], set: LoginSet, address: string, method: string): string {
   return `${type}  ${formatSet(set)}  ${address}  ${method}`;
