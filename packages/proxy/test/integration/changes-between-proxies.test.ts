@@ -24,7 +24,7 @@ let serving: ProxyFixture;
 let migrating: ProxyFixture;
 
 beforeAll(async () => {
-  serving = await startProxyFixture(1, { peers: ['127.0.0.1:1'] });
+  serving = await startProxyFixture(1, { peers: ['127.0.0.1:1'], roleConnections: { single: 1 } });
   migrating = await startExtraProxy(serving, { peers: [`127.0.0.1:${serving.port}`] });
   await sql(serving.primary, 'CREATE ROLE staff; CREATE TABLE visits (); GRANT ALL ON visits TO staff');
 });
@@ -108,6 +108,8 @@ test('a client keeps its sequence values across a migration that defines code wi
 test.each([
   ['a new password', 'rotated', "PASSWORD 'new'"],
   ['NOLOGIN', 'disabled', 'NOLOGIN'],
+  ['CONNECTION LIMIT 0', 'limited', 'CONNECTION LIMIT 0'],
+  ['a new password at the limit of the role', 'single', "PASSWORD 'new'"],
 ])('after %s, clients keep working across new code with state, and see none of it', async (_what, user, change) => {
   await sql(serving.primary, `CREATE ROLE ${user} LOGIN PASSWORD 'old' IN ROLE staff; ${define(user, WRITE)}`);
   await connectAfterPoll();

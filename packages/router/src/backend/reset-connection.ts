@@ -9,6 +9,8 @@ export const CLEANUP_TIMEOUT_MS = 5_000;
 /** Takes a connection from its owner, and runs DISCARD ALL. Never rejects, but closes the connection on a failure. */
 export async function resetConnection(connection: BackendConnection): Promise<void> {
   connection.checkIn();
+  // The former owner may have paused it for a slow client.
+  connection.socket.resume();
   const timer = setTimeout(
     () => connection.discard(new Error('the connection could not be cleaned in time')),
     CLEANUP_TIMEOUT_MS,

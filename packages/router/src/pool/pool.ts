@@ -141,7 +141,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Checked-out connections that may have unknown state. See {@link retireConnectionsUsedSince}. */
   readonly #retired = new WeakSet<BackendConnection>();
   /** Pending while a connection is opened to learn whether the server still admits the pool's login. */
-  #loginCheck: Promise<void> | null = null;
+  #loginCheck: Promise<boolean> | null = null;
   #closed = false;
   /** Runs while the pool opens no connection, because the server has refused one. */
   #openBackoff: NodeJS.Timeout | null = null;
@@ -508,7 +508,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
-    if (this.#closed || isUnusable || isOverLimit(this))
+    // A login that is under way may still be refused.
+    if (this.#closed || isUnusable || (isOverLimit(this) && this.#states.counts.opening === 0))
       return connection.discard(new Error('the connection cannot be used again'));
     if (this.#retired.has(connection)) return void this.#closeOrReset(connection);
     const isExpired = this.#isExpired(connection, connection.idleSinceMs);
@@ -522,8 +523,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   /**
-   * Only closing a connection removes all state, such as the names of custom settings. But clients whose password has
-   * changed could get no other, so theirs is reset. It stays checked out meanwhile, which makes them wait for it.
+   * Only closing a connection removes all state, such as the names of custom settings. But clients may get no other,
+   * as after a new password, and then it is reset. It stays checked out meanwhile, which makes them wait for it.
    */
   async #closeOrReset(connection: BackendConnection): Promise<void> {
     const { role, user } = this.key;
@@ -532,8 +533,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       this.#loginCheck ??= this.#open(null, Promise.resolve()).finally(() => {
         this.#loginCheck = null;
       });
-    await this.#loginCheck;
-    if (!this.#hasIrreplaceableConnections) return connection.end();
+    // At a limit, closing a connection makes room for the check.
+    const mayClose = this.#loginCheck
+      ? await this.#loginCheck
+      : !this.#hasIrreplaceableConnections && !this.#needsSuccessor();
+    if (mayClose) return connection.end();
     await resetConnection(connection);
     this.#retired.delete(connection);
     connection.setPrivate(false);
@@ -618,8 +622,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.invalidateConnections();
   }
 
-  /** Without a waiter, the connection goes to the pool. Never rejects. */
-  async #open(waiter: PoolWaiter | null, hasRoom: Promise<unknown>): Promise<void> {
+  /** Without a waiter, the connection goes to the pool. Resolves to false if none could be opened. */
+  async #open(waiter: PoolWaiter | null, hasRoom: Promise<unknown>): Promise<boolean> {
     const abort = new AbortController();
     const { signal } = abort;
     const use: CheckoutUse = waiter?.criteria.isFallbackRead ? 'fallback-read' : 'ordinary';
@@ -639,9 +643,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       if (this.#closed) waiter?.settle(new CheckoutSuperseded());
       if (waiter === null || waiter.isDone) this.release(connection);
       else waiter.settle(connection);
+      return true;
     } catch (error) {
       this.#states.set(abort, null);
       this.#onOpenFailed(waiter, error as Error);
+      return false;
     } finally {
       this.#budget.allocate(this);
     }
