@@ -10,7 +10,6 @@ test.each([
   ['hostssl all +humans all scram-sha-256\nhostssl all +certs all cert', '+"humans"'],
 ])('G16: no trust line precedes a rule that hides the cert rule: %j', (text, role) => {
   const lines = withAccessBlock('', { version: 1, text }, true).split('\n');
-  const first = lines.find(line => line.startsWith('hostssl'));
-  expect(first).toContain(role);
-  expect(first).not.toContain('trust');
+  const firstTrust = lines.findIndex(line => line.includes(' trust '));
+  expect(lines.slice(0, firstTrust)).toContainEqual(expect.stringContaining(`hostssl  all  ${role}  all`));
 });
