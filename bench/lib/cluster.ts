@@ -46,6 +46,8 @@ export interface BenchClusterOptions {
   readonly workers?: number;
   /** Defaults to this checkout on the current Node.js. */
   readonly program?: readonly [runtime: string, bin: string];
+  /** Further flags for `understudy up`. */
+  readonly flags?: readonly string[];
 }
 
 interface Ports {
@@ -178,6 +180,7 @@ export class BenchCluster {
       String(http),
       '--replicas',
       replicas,
+      ...(this.#options.flags ?? []),
     );
     this.#password = new URL((await this.#command('url')).trim()).password;
     this.#status = await until(
