@@ -1,6 +1,6 @@
 // Tracks the clients that are connected to one proxy worker, issues their cancel keys and routes cancel requests.
 
-import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
+import { randomInt, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
@@ -17,6 +17,7 @@ import {
 import type { BackendCancelKey } from '@understudy/wire';
 import { PAGE_SIZE } from './activity/collect.ts';
 import type { ClientsRequest, ClientsResponse } from './activity/sources.ts';
+import { takeRandomBytes } from './random-bytes.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
 
 /** Until a server has shortened it, an application's name can have thousands of bytes. */
@@ -37,7 +38,7 @@ export interface ConnectedClient {
   /** Null for a replication connection. */
   readonly session: Session | null;
   /** The walsender of a replication connection, once it has logged in. */
-  readonly getWalSender?: () => NamedBackend | undefined;
+  readonly getWalSender?: (() => NamedBackend | undefined) | undefined;
   /** Cancels the running statement. Resolves when the server has processed the request. */
   readonly cancel: () => Promise<void>;
   /** Ends the running statement, and then the connection. */
@@ -114,7 +115,7 @@ export class ClientRegistry {
       workerIndex;
     let processId = randomProcessId();
     while (this.#clients.has(processId)) processId = randomProcessId();
-    return { processId, secret: randomBytes(protocolMinorVersion >= 2 ? 32 : 4) };
+    return { processId, secret: takeRandomBytes(protocolMinorVersion >= 2 ? 32 : 4) };
   }
 
   /**

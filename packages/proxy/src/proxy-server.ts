@@ -467,25 +467,28 @@ export class ProxyServer {
       parseStartupSettings(parameters),
       login,
     );
-    const session = components.router.createSession({
-      socket,
-      user: components.router.poolUsers.resolve(identity, database, startupOnlyParameters, login),
-      settings,
-      // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
-      // A connection to a replica would not have that state, so all of this session's statements are routed to the
-      // primary.
-      routerSettings: login.hasLoginTrigger
-        ? { ...requestedSettings.routerSettings, route: 'primary' }
-        : requestedSettings.routerSettings,
-      token: requestedSettings.token,
+    const session = components.router.createSession(
+      {
+        socket,
+        user: components.router.poolUsers.resolve(identity, database, startupOnlyParameters, login),
+        settings,
+        // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
+        // A connection to a replica would not have that state, so all of this session's statements are routed to the
+        // primary.
+        routerSettings: login.hasLoginTrigger
+          ? { ...requestedSettings.routerSettings, route: 'primary' }
+          : requestedSettings.routerSettings,
+        token: requestedSettings.token,
+      },
       onEnd,
-    });
-    this.#clients.add({
-      ...toClientInfo(authenticated, key),
-      session,
-      cancel: () => session.cancel(),
-      end: failure => session.terminate(failure),
-    });
+    );
+    this.#clients.add(
+      toConnectedClient(authenticated, key, {
+        session,
+        cancel: () => session.cancel(),
+        end: failure => session.terminate(failure),
+      }),
+    );
     await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
   }
 
@@ -498,13 +501,14 @@ export class ProxyServer {
     const { primary, term } = topologyTracker.topology;
     if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
     let walSender: WalSender | undefined;
-    this.#clients.add({
-      ...toClientInfo(authenticated, key),
-      session: null,
-      getWalSender: () => walSender && { member: primary.server.id, cancelKey: walSender.cancelKey },
-      cancel: async () => walSender?.cancel(),
-      end: async () => void socket.destroy(),
-    });
+    this.#clients.add(
+      toConnectedClient(authenticated, key, {
+        session: null,
+        getWalSender: () => walSender && { member: primary.server.id, cancelKey: walSender.cancelKey },
+        cancel: async () => walSender?.cancel(),
+        end: async () => void socket.destroy(),
+      }),
+    );
     socket.once('close', onEnd);
     const { server } = primary;
     connections.add({ member: server.id, address: server, term, socket, destroy: () => socket.destroy() }, 'primary');
@@ -525,10 +529,11 @@ export class ProxyServer {
 const createClientTls = ({ tls, serverTls }: ProxyOptions): Promise<ClientTls> | null =>
   tls && ClientTls.create(tls, serverTls && 'ca' in serverTls ? serverTls.ca : '');
 
-function toClientInfo(
+function toConnectedClient(
   { socket, address, identity, database, parameters }: AuthenticatedClient,
   cancelKey: ConnectedClient['cancelKey'],
-): Omit<ConnectedClient, 'session' | 'cancel' | 'end'> {
+  { session, getWalSender, cancel, end }: Pick<ConnectedClient, 'session' | 'getWalSender' | 'cancel' | 'end'>,
+): ConnectedClient {
   return {
     cancelKey,
     user: identity.user,
@@ -537,5 +542,9 @@ function toClientInfo(
     socket,
     clientAddress: `${address.host}:${address.port}`,
     connectedAtMs: performance.now(),
+    session,
+    getWalSender,
+    cancel,
+    end,
   };
 }

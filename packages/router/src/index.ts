@@ -3,7 +3,9 @@
 export { sendCancelRequest } from './backend/cancel.ts';
 export { tryBothTransports } from './backend/connect.ts';
 export { BackendConnection } from './backend/connection.ts';
+export { atEndOfTurn } from './backend/end-of-turn.ts';
 export { StatementRefused } from './backend/errors.ts';
+export { PreparedInternalQuery } from './backend/internal-query.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export type { BackendCredential } from './backend/login.ts';
 export { BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
@@ -51,6 +53,7 @@ export { type RouterOptions } from './options.ts';
 export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
   LOGIN_PROFILE_COLUMNS,
+  LOGIN_PROFILE_JOIN,
   type LoginProfile,
   parseLoginProfile,
   UNKNOWN_LOGIN_PROFILE,

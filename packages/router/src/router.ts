@@ -213,14 +213,10 @@ export class Router {
   }
 
   /** Creates a session for an authenticated client. The session starts serving when its `begin` method is called. */
-  createSession(sessionOptions: Omit<SessionOptions, 'context'>): Session {
-    const session = new Session({
-      ...sessionOptions,
-      context: this.context,
-      onEnd: () => {
-        this.#sessions.delete(session);
-        sessionOptions.onEnd();
-      },
+  createSession(options: SessionOptions, onEnd: () => void): Session {
+    const session = new Session(this.context, options, () => {
+      this.#sessions.delete(session);
+      onEnd();
     });
     this.#sessions.add(session);
     return session;

@@ -14,11 +14,11 @@ const USER_SECRET_SQL =
   'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
 
 /** The catalogs that the router reads for each client login. */
-const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
+const LOGIN_CATALOGS = ['pg_authid', 'pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
 /**
  * Idempotent statements that grant the router's role its privileges and create `understudy.user_secret(name)`, which
- * returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed
+ * returns a user's SCRAM verifier to the routers of earlier versions. The function is SECURITY DEFINER with a fixed
  * search_path, and only the router may call it.
  */
 const ROUTER_SETUP_STATEMENTS: readonly string[] = [
@@ -31,7 +31,7 @@ const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
   `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
   `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
-  // PUBLIC can read these catalogs by default, but a hardening script may revoke that privilege.
+  // PUBLIC can read all but pg_authid by default, but a hardening script may revoke that privilege.
   `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
   `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];

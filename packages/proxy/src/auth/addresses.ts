@@ -1,6 +1,9 @@
 // Compares the IP addresses of clients with networks.
 
-import { BlockList, isIPv6, SocketAddress } from 'node:net';
+import { BlockList, isIP, SocketAddress } from 'node:net';
+
+/** The pattern for IPv6 is slow, and `isIP` tries IPv4 first. */
+const isIPv6 = (address: string): boolean => isIP(address) === 6;
 
 /** Returns one spelling for each address. An IPv4 client of an IPv6 socket gets its IPv4 address. */
 export function normalizeAddress(address: string): string {

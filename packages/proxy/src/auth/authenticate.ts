@@ -1,11 +1,11 @@
 // Authenticates a client, and obtains the credential with which the proxy then logs in to the servers as that
 // client. A SCRAM-SHA-256 exchange reveals the client's ClientKey. For MD5, the stored hash is the credential.
 
-import { randomBytes, timingSafeEqual } from 'node:crypto';
+import { timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import type { BackendCredential, ClientIdentity, LoginProfile } from '@understudy/router';
-import { protocolViolationError, readNextSocketChunk } from '@understudy/router';
+import { atEndOfTurn, protocolViolationError, readNextSocketChunk } from '@understudy/router';
 import {
   backend,
   computeMd5Response,
@@ -13,9 +13,9 @@ import {
   FrontendMessageType,
   frontend,
   ProtocolError,
-  type ScramSecret,
   ScramServer,
 } from '@understudy/wire';
+import { takeRandomBytes } from '../random-bytes.ts';
 import { type AuthenticationMethod, accessDeniedError, type LoginRequest } from './access-check.ts';
 import type { RoleLookupResult } from './verifier-store.ts';
 
@@ -35,62 +35,71 @@ export interface AuthenticationResult {
  * Runs the exchange of `method`. Returns `refused` for a wrong password, and null if the client disconnects, as
  * psql does when it has no password yet.
  *
+ * @param lookup The SCRAM exchange begins while this is pending, because its first round trip is the same for all roles.
  * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
- * @throws RouterFailure on a protocol violation.
+ * @throws RouterFailure on a protocol violation, or the error of `lookup`.
  */
 export async function authenticateClient(
   { socket, user }: LoginRequest,
   method: AuthenticationMethod,
-  role: RoleLookupResult,
+  lookup: Promise<RoleLookupResult>,
   certificateBinding: Buffer | null,
   buffered: Buffer,
 ): Promise<AuthenticationResult | 'refused' | null> {
   const messages = new PasswordMessageReader(socket, buffered);
-  if (method === 'cert' && !role.exists) throw accessDeniedError(`role "${user}" does not exist`);
-  const exchange = async (): Promise<ExchangeOutcome> => {
-    if (method === 'cert') return { kind: 'none' };
+  let outcome: ExchangeOutcome = { credential: { kind: 'none' } };
+  try {
     // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.
-    if (method === 'md5' && role.md5Hash !== null) return await exchangeMd5(socket, messages, role.md5Hash);
-    return await exchangeScram(socket, messages, role.secret, socket instanceof TLSSocket ? certificateBinding : null);
-  };
-  const credential = await exchange().catch((error: unknown) => {
+    const md5Hash = method === 'md5' ? (await lookup).md5Hash : null;
+    if (md5Hash !== null) outcome = await exchangeMd5(socket, messages, md5Hash);
+    else if (method !== 'cert')
+      outcome = await exchangeScram(socket, messages, lookup, socket instanceof TLSSocket ? certificateBinding : null);
+  } catch (error) {
     throw error instanceof ProtocolError ? protocolViolationError(error.message) : error;
-  });
-  if (credential === null || credential === 'refused') return credential;
+  }
+  if (outcome === null || outcome === 'refused') return outcome;
+  const { exists, login, connectionLimit } = await lookup;
+  if (!exists) throw accessDeniedError(`role "${user}" does not exist`);
+  // A session usually starts in this turn of the event loop, and its first messages then share the write.
+  socket.cork();
+  atEndOfTurn(() => socket.uncork());
+  if (outcome.lastMessage) socket.write(outcome.lastMessage);
   socket.write(backend.AUTHENTICATION_OK);
-  const { login, connectionLimit } = role;
-  return { identity: { user, credential }, login, connectionLimit, unreadBytes: messages.unreadBytes() };
+  const identity = { user, credential: outcome.credential };
+  return { identity, login, connectionLimit, unreadBytes: messages.unreadBytes() };
 }
 
-type ExchangeOutcome = BackendCredential | 'refused' | null;
+/** `lastMessage` is still to be sent to the client. */
+type ExchangeOutcome = { readonly credential: BackendCredential; readonly lastMessage?: Buffer } | 'refused' | null;
 
 async function exchangeScram(
   socket: Socket,
   messages: PasswordMessageReader,
-  secret: ScramSecret,
+  lookup: Promise<RoleLookupResult>,
   channelBinding: Buffer | null,
 ): Promise<ExchangeOutcome> {
-  const scramServer = new ScramServer(secret, randomBytes(18).toString('base64'), channelBinding);
   socket.write(backend.encodeAuthenticationSasl(ScramServer.mechanisms(channelBinding)));
   const clientFirstMessage = await messages.next();
   if (clientFirstMessage === null) return null;
+  const scramServer = new ScramServer((await lookup).secret, takeRandomBytes(18).toString('base64'), channelBinding);
   const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
   socket.write(backend.encodeAuthenticationSaslContinue(scramServer.challenge(mechanism, data)));
   const clientFinalMessage = await messages.next();
   if (clientFinalMessage === null) return null;
   const outcome = scramServer.verify(frontend.readSaslResponse(clientFinalMessage));
   if (outcome.kind === 'refused') return 'refused';
-  socket.write(backend.encodeAuthenticationSaslFinal(outcome.serverFinal));
-  return { kind: 'keys', keys: outcome.keys };
+  const lastMessage = backend.encodeAuthenticationSaslFinal(outcome.serverFinal);
+  return { credential: { kind: 'keys', keys: outcome.keys }, lastMessage };
 }
 
 async function exchangeMd5(socket: Socket, messages: PasswordMessageReader, hash: string): Promise<ExchangeOutcome> {
-  const salt = randomBytes(4);
+  const salt = takeRandomBytes(4);
   socket.write(backend.encodeAuthenticationMd5(salt));
   const message = await messages.next();
   if (message === null) return null;
   const [response, expected] = [message.subarray(FRAME_HEADER_BYTES), computeMd5Response(hash, salt)];
-  return response.length === expected.length && timingSafeEqual(response, expected) ? { kind: 'md5', hash } : 'refused';
+  const isCorrect = response.length === expected.length && timingSafeEqual(response, expected);
+  return isCorrect ? { credential: { kind: 'md5', hash } } : 'refused';
 }
 
 /** Reads password messages from a client, and rejects all other messages. */
@@ -113,7 +122,7 @@ class PasswordMessageReader {
       if (frame !== null) return frame;
       const chunk = await readNextSocketChunk(this.#socket);
       if (chunk === null) return null;
-      this.#data = Buffer.concat([this.#data, chunk]);
+      this.#data = this.#data.length === 0 ? chunk : Buffer.concat([this.#data, chunk]);
     }
   }
 

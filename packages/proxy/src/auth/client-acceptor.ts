@@ -171,7 +171,8 @@ export class ClientAcceptor {
       const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
       if (user === '') throw missingUserError();
       const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
-      const request = { ...attempt, socket, isPhysicalReplication, hasMachineTls: this.#options.serverTls !== null };
+      const hasMachineTls = this.#options.serverTls !== null;
+      const request = { host: address.host, user, database, socket, isPhysicalReplication, hasMachineTls };
       const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
       const { identity, login, unreadBytes, connectionLimit } = result;
@@ -188,7 +189,7 @@ export class ClientAcceptor {
         database,
         login,
         protocolMinorVersion,
-        parameters: new Map([...filterServerParameters(parameters, kind), ['user', user], ['database', database]]),
+        parameters: filterServerParameters(parameters, kind).set('user', user).set('database', database),
         requestedSettings,
         unreadBytes,
       };
@@ -213,11 +214,15 @@ export class ClientAcceptor {
     const method = await checkAccess(this.#accessRules(), request, name =>
       this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)),
     );
-    const role = await this.#lookups
+    const lookup = this.#lookups
       .run(socket, () => this.#verifiers.lookup(user, database))
       .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
-    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
-    const result = await authenticateClient(request, method, role, this.#tls?.channelBinding ?? null, buffered);
+    // The client may leave before the result is needed.
+    lookup.then(
+      ({ md5Hash }) => method === 'scram-sha-256' && md5Hash !== null && this.#verifiers.warnAboutMd5Role(user),
+      () => undefined,
+    );
+    const result = await authenticateClient(request, method, lookup, this.#tls?.channelBinding ?? null, buffered);
     if (result === null) return null;
     if (result !== 'refused' && !(await this.#verifiers.isOutdated(result.identity, database))) return result;
     this.#onRefusedLogin(address, user);
@@ -233,13 +238,14 @@ function refuseUnnamed(socket: Socket, { host }: ClientAddress, error: Error): A
 
 /** Rules and limits must see the same name as the server, which shortens a long one. No character is split. */
 function truncateName(name: string): string {
+  if (Buffer.byteLength(name) <= MAX_NAME_BYTES) return name;
   return name.slice(0, new TextEncoder().encodeInto(name, new Uint8Array(MAX_NAME_BYTES)).read);
 }
 
 function filterServerParameters(
   parameters: ReadonlyMap<string, string>,
   kind: 'session' | 'replication',
-): ReadonlyMap<string, string> {
+): Map<string, string> {
   const isHandledByProxy = (name: string): boolean => name.startsWith('_pq_.') || name.startsWith('understudy.');
   return new Map(
     [...parameters].filter(([name]) => !isHandledByProxy(name) && (kind === 'replication' || name !== 'replication')),

@@ -11,7 +11,9 @@ import {
   IS_USER_SECRET_TRUSTED_SQL,
   isLoginRevoked,
   LOGIN_PROFILE_COLUMNS,
+  LOGIN_PROFILE_JOIN,
   type LoginProfile,
+  PreparedInternalQuery,
   parseLoginProfile,
   StatementRefused,
   UNKNOWN_LOGIN_PROFILE,
@@ -22,37 +24,49 @@ import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt, isPasswordRejected } from './derive-verifier.ts';
 
 /**
- * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
- * with the cluster and has a fixed search_path. `catalog` reads pg_authid directly.
+ * Builds the query for the verifier of the role `$1`, and its profile in the database `$2`. All names are
+ * schema-qualified, so that objects planted in another schema are never called. An expired password is returned as
+ * null. NOLOGIN is left for the server to report. As in PostgreSQL, CONNECTION LIMIT does not apply to superusers.
  */
-const VERIFIER_FROM_ITEMS: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
-  function: user => `understudy.user_secret(${user}::pg_catalog.name)`,
-  catalog: user =>
-    `(SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login
-        FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) ${user}::pg_catalog.name)`,
-};
+const verifierQuery = (verifier: string, validUntil: string, roles: string): PreparedInternalQuery =>
+  new PreparedInternalQuery(`SELECT
+      CASE WHEN ${validUntil} IS NULL OR ${validUntil} OPERATOR(pg_catalog.>) pg_catalog.now() THEN ${verifier}::pg_catalog.text END,
+      CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
+    FROM ${roles} AS r ${LOGIN_PROFILE_JOIN}`);
 
-const roleAndDatabaseFromClause = (user: string, database: string): string =>
-  `pg_catalog.pg_roles AS r LEFT JOIN pg_catalog.pg_database AS d ON d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}::pg_catalog.name
-    WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(user)}::pg_catalog.name`;
+const QUERIES = {
+  /** Calls a SECURITY DEFINER function that has a fixed search_path. */
+  function: verifierQuery(
+    's.verifier',
+    's.valid_until',
+    'understudy.user_secret($1::pg_catalog.name) AS s, pg_catalog.pg_roles',
+  ),
+  catalog: verifierQuery('r.rolpassword', 'r.rolvaliduntil', 'pg_catalog.pg_authid'),
+  isFunctionTrusted: new PreparedInternalQuery(IS_USER_SECRET_TRUSTED_SQL),
+  profile: new PreparedInternalQuery(
+    `SELECT ${LOGIN_PROFILE_COLUMNS} FROM pg_catalog.pg_roles AS r ${LOGIN_PROFILE_JOIN}`,
+  ),
+  groups: new PreparedInternalQuery(`WITH RECURSIVE g(oid) AS (
+      SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name
+      UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
+    SELECT pg_catalog.pg_get_userbyid(oid) FROM g`),
+  inheritedRoles: new PreparedInternalQuery(`SELECT g.rolname FROM pg_catalog.pg_roles AS r, pg_catalog.pg_roles AS g
+    WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE')
+      AND (NOT r.rolsuper OR g.rolname OPERATOR(pg_catalog.=) 'pg_read_all_stats')`),
+  storedSetting: new PreparedInternalQuery(`SELECT c FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d,
+      pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+    WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name AND d.datname OPERATOR(pg_catalog.=) $2::pg_catalog.name
+      AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])
+      AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+      AND pg_catalog.starts_with(c, $3)
+    ORDER BY s.setrole DESC, s.setdatabase DESC`),
+} as const;
 
-/**
- * Builds the query for a role's verifier. All names are schema-qualified, so that objects planted in another schema are
- * never called. An expired password is returned as null. NOLOGIN is left for the server to report. As in
- * PostgreSQL, CONNECTION LIMIT does not apply to superusers.
- */
-const verifierQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
-  `SELECT CASE WHEN s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now() THEN s.verifier END,
-       CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
-     FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}`;
+const MAY_READ_CATALOG_SQL = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')";
+const mayReadCatalog = new WeakMap<BackendConnection, boolean>();
 
-const loginProfileQuery = (user: string, database: string): string =>
-  `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${roleAndDatabaseFromClause(user, database)}`;
-
-/** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
-function quoteUntrusted(text: string): string {
-  return `U&'${[...text].map(c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`).join('')}'`;
-}
+type Rows = (string | null)[][];
+type Lookup = (connection: BackendConnection) => Promise<Rows>;
 
 /** A role's verifier and login properties, as stored on the servers. */
 interface RoleRecord {
@@ -109,10 +123,8 @@ export class ScramVerifierStore {
   /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
   readonly #cache: LRUCache<string, CacheEntry>;
-  readonly #pendingLookups = new Map<
-    string,
-    { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
-  >();
+  /** The last lookup of each role and database, until it has ended. */
+  readonly #lastLookups = new Map<string, { readonly result: Promise<RoleRecord | null>; hasBegun: boolean }>();
   /** By role. The users file limits the size. */
   readonly #derivedVerifiers = new Map<string, DerivedVerifier>();
   readonly #rejections: LRUCache<string, Promise<boolean>>;
@@ -200,11 +212,7 @@ export class ScramVerifierStore {
    * not count. Rejects if no server is reachable.
    */
   async lookupGroups(role: string): Promise<readonly string[]> {
-    const sql = `WITH RECURSIVE g(oid) AS (
-        SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
-        UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
-      SELECT pg_catalog.pg_get_userbyid(oid) FROM g`;
-    const rows = await this.#retryWhileNoServer(() => this.#query(sql));
+    const rows = await this.#retryWhileNoServer(() => this.#query(QUERIES.groups, role));
     return rows.map(([name]) => name ?? '');
   }
 
@@ -213,9 +221,7 @@ export class ScramVerifierStore {
    * role. Rejects if no server is reachable.
    */
   async lookupInheritedRoles(role: string): Promise<readonly string[]> {
-    const rows = await this.#query(`SELECT g.rolname FROM pg_catalog.pg_roles AS r, pg_catalog.pg_roles AS g
-      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)} AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE')
-        AND (NOT r.rolsuper OR g.rolname OPERATOR(pg_catalog.=) 'pg_read_all_stats')`);
+    const rows = await this.#query(QUERIES.inheritedRoles, role);
     return rows.map(([name]) => name ?? '');
   }
 
@@ -224,14 +230,7 @@ export class ScramVerifierStore {
    * Rejects if no server is reachable.
    */
   async lookupStoredSetting(role: string, database: string, name: string): Promise<string | null> {
-    const rows = await this.#query(`SELECT c FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d,
-        pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
-      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
-        AND d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}
-        AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])
-        AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
-        AND pg_catalog.starts_with(c, ${quoteUntrusted(`${name}=`)})
-      ORDER BY s.setrole DESC, s.setdatabase DESC`);
+    const rows = await this.#query(QUERIES.storedSetting, role, database, `${name}=`);
     return rows[0]?.[0]?.slice(name.length + 1) ?? null;
   }
 
@@ -293,54 +292,44 @@ export class ScramVerifierStore {
   }
 
   /**
-   * Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not share
-   * its result, because the password may have changed since that lookup started. All such callers share one further
-   * lookup instead.
+   * Lets the logins of one role and database share a lookup that has not begun. One that has begun could miss a new
+   * password. A lookup begins when the previous one has ended.
    */
   #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
-    const lookupKey = cacheKey(user, database);
-    const pending = this.#pendingLookups.get(lookupKey);
-    if (pending !== undefined) {
-      pending.next ??= pending.result.then(
-        () => this.#lookupCoalesced(user, database),
-        () => this.#lookupCoalesced(user, database),
-      );
-      return pending.next;
-    }
-    const result = this.#fetch(user, database).finally(() => this.#pendingLookups.delete(lookupKey));
-    this.#pendingLookups.set(lookupKey, { result, next: null });
-    return result;
+    const key = cacheKey(user, database);
+    const previous = this.#lastLookups.get(key);
+    if (previous?.hasBegun === false) return previous.result;
+    const run = async (): Promise<RoleRecord | null> => {
+      await previous?.result.catch(() => undefined);
+      lookup.hasBegun = true;
+      try {
+        return await this.#fetch(user, database);
+      } finally {
+        if (this.#lastLookups.get(key) === lookup) this.#lastLookups.delete(key);
+      }
+    };
+    const lookup = { result: run(), hasBegun: false };
+    this.#lastLookups.set(key, lookup);
+    return lookup.result;
   }
 
   async #fetch(user: string, database: string): Promise<RoleRecord | null> {
     const { secrets } = this.#options;
-    if (
-      secrets.kind === 'function' &&
-      this.#areServersExternal &&
-      (await this.#query(IS_USER_SECRET_TRUSTED_SQL))[0]?.[0] !== 't'
-    ) {
-      const message = 'understudy.user_secret is missing, or it or its schema belongs to a less privileged role';
-      throw new StatementRefused({ severity: 'ERROR', code: '42501', message });
-    }
-    const entryKey = cacheKey(user, database);
     const role =
       secrets.kind === 'users'
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
-        : await this.#fetchFromServer(verifierQuery(user, database, secrets.kind));
-    this.#cache.set(entryKey, { role, atMs: performance.now() });
+        : parseRoleRecord(await this.#queryRole(secrets.kind, user, database));
+    this.#cache.set(cacheKey(user, database), { role, atMs: performance.now() });
     return role;
   }
 
-  async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
-    const [row] = await this.#query(sql);
-    if (row === undefined) return null;
-    const secret = row[0] ?? '';
-    return {
-      verifier: parseScramVerifier(secret),
-      md5Hash: isMd5Hash(secret) ? secret : null,
-      connectionLimit: Number(row[1] ?? -1),
-      login: parseLoginProfile(row),
-    };
+  async #queryRole(kind: 'function' | 'catalog', ...names: [user: string, database: string]): Promise<Rows> {
+    if (kind === 'catalog') return await this.#query(QUERIES.catalog, ...names);
+    if (!this.#areServersExternal) return await this.#run(connection => queryRoleOnMember(connection, names));
+    if ((await this.#query(QUERIES.isFunctionTrusted))[0]?.[0] === 't')
+      return await this.#query(QUERIES.function, ...names);
+    const message = 'understudy.user_secret is missing, or it or its schema belongs to a less privileged role';
+    throw new StatementRefused({ severity: 'ERROR', code: '42501', message });
   }
 
   /**
@@ -356,7 +345,7 @@ export class ScramVerifierStore {
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, password);
     if (verifier === null) return null;
-    const [row] = await this.#query(loginProfileQuery(user, database));
+    const [row] = await this.#query(QUERIES.profile, user, database);
     return { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(row) };
   }
 
@@ -375,11 +364,15 @@ export class ScramVerifierStore {
     return verifier;
   }
 
-  #query(sql: string): Promise<(string | null)[][]> {
-    return this.#retryInNewTerm(term => this.#queryFirstReachableServer(sql, term));
+  #query(query: PreparedInternalQuery, ...parameters: string[]): Promise<Rows> {
+    return this.#run(connection => query.run(connection, parameters));
   }
 
-  async #queryFirstReachableServer(sql: string, term: Term): Promise<(string | null)[][]> {
+  #run(lookup: Lookup): Promise<Rows> {
+    return this.#retryInNewTerm(term => this.#queryFirstReachableServer(lookup, term));
+  }
+
+  async #queryFirstReachableServer(lookup: Lookup, term: Term): Promise<Rows> {
     const [preferredServer] = this.#servers();
     // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
     // primary, and a replica's copy of the roles may be out of date.
@@ -393,7 +386,7 @@ export class ScramVerifierStore {
     }
     if (this.#connection !== null) {
       try {
-        return await this.#queryWithTimeout(this.#connection, sql);
+        return await this.#queryWithTimeout(this.#connection, lookup);
       } catch (error) {
         if (isCausedByName(error) || term !== this.#term) throw error;
         this.#connection?.destroy(new Error('the lookup of a role failed'));
@@ -403,7 +396,7 @@ export class ScramVerifierStore {
     let failure: Error = new Error('no server is known');
     for (const address of this.#servers()) {
       try {
-        return await this.#queryWithTimeout(await this.#open(address), sql);
+        return await this.#queryWithTimeout(await this.#open(address), lookup);
       } catch (error) {
         if (isCausedByName(error) || term !== this.#term) throw error;
         failure = error as Error;
@@ -412,13 +405,13 @@ export class ScramVerifierStore {
     throw failure;
   }
 
-  async #queryWithTimeout(connection: BackendConnection, sql: string): Promise<(string | null)[][]> {
+  async #queryWithTimeout(connection: BackendConnection, lookup: Lookup): Promise<Rows> {
     const timer = setTimeout(
       () => connection.destroy(new Error('the server did not answer in time')),
       this.#options.connectTimeoutMs,
     );
     try {
-      return await connection.query(sql);
+      return await lookup(connection);
     } finally {
       clearTimeout(timer);
     }
@@ -444,11 +437,29 @@ export class ScramVerifierStore {
   }
 }
 
+/** The function costs the primary more than the catalog, but the agents of earlier versions grant nothing else. */
+async function queryRoleOnMember(connection: BackendConnection, names: readonly string[]): Promise<Rows> {
+  if (!mayReadCatalog.has(connection))
+    mayReadCatalog.set(connection, (await connection.query(MAY_READ_CATALOG_SQL))[0]?.[0] === 't');
+  return await (mayReadCatalog.get(connection) ? QUERIES.catalog : QUERIES.function).run(connection, names);
+}
+
+function parseRoleRecord([row]: Rows): RoleRecord | null {
+  if (row === undefined) return null;
+  const secret = row[0] ?? '';
+  return {
+    verifier: parseScramVerifier(secret),
+    md5Hash: isMd5Hash(secret) ? secret : null,
+    connectionLimit: Number(row[1] ?? -1),
+    login: parseLoginProfile(row),
+  };
+}
+
 /** True if the database's encoding cannot hold a client's text. That must not cost other logins their connection. */
 const isCausedByName = (error: unknown): boolean =>
   error instanceof StatementRefused && /^(?:22|0A)/.test(error.fields.code);
 
-const cacheKey = (user: string, database: string): string => JSON.stringify([user, database]);
+const cacheKey = (user: string, database: string): string => `${user}\0${database}`;
 
 const isConnectedTo = ({ address }: BackendConnection, server: ServerAddress): boolean =>
   getServerKey(address) === getServerKey(server);

@@ -6,6 +6,7 @@ import { avoidSnapshotWait, READ_COMMITTED_SQL } from './connection.ts';
 import type { Rows } from './pending-responses.ts';
 import { INTERNAL, type ResponseHandler } from './pending-responses.ts';
 
+const EXECUTE_AND_SYNC = Buffer.concat([frontend.encodeExecute(), frontend.SYNC]);
 let lastQueryId = 0;
 
 /**
@@ -13,29 +14,35 @@ let lastQueryId = 0;
  * first use, because parsing and planning it each time would cost more than executing it.
  */
 export class PreparedInternalQuery {
+  readonly #name = `question_${++lastQueryId}`;
   readonly #prepareMessages: Buffer;
   readonly #executeMessages: Buffer;
   readonly #preparedConnections = new WeakSet<BackendConnection>();
 
   constructor(sql: string) {
-    const name = `question_${++lastQueryId}`;
+    const name = this.#name;
     // The statement exists already if its first execution has failed.
     this.#prepareMessages = Buffer.concat([
       frontend.encodeClose({ kind: 'statement', name }),
       frontend.encodeParse(name, sql),
     ]);
-    this.#executeMessages = Buffer.concat([frontend.encodeBind('', name), frontend.encodeExecute(), frontend.SYNC]);
+    this.#executeMessages = this.#encodeExecution([]);
+  }
+
+  #encodeExecution(parameters: readonly string[]): Buffer {
+    return Buffer.concat([frontend.encodeBind('', this.#name, parameters), EXECUTE_AND_SYNC]);
   }
 
   /** Runs the query, as `BackendConnection.run` does. */
-  run(connection: BackendConnection): Promise<Rows> {
+  run(connection: BackendConnection, parameters?: readonly string[]): Promise<Rows> {
+    const messages = parameters === undefined ? this.#executeMessages : this.#encodeExecution(parameters);
     return this.#preparedConnections.has(connection)
-      ? connection.run(this.#executeMessages)
-      : this.#prepareAndRun(connection);
+      ? connection.run(messages)
+      : this.#prepareAndRun(connection, messages);
   }
 
-  async #prepareAndRun(connection: BackendConnection): Promise<Rows> {
-    const rows = await connection.run(Buffer.concat([this.#prepareMessages, this.#executeMessages]));
+  async #prepareAndRun(connection: BackendConnection, messages: Buffer): Promise<Rows> {
+    const rows = await connection.run(Buffer.concat([this.#prepareMessages, messages]));
     this.#preparedConnections.add(connection);
     return rows;
   }

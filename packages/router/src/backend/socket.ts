@@ -51,6 +51,7 @@ const received = Buffer.from(receivedMemory);
 const SLAB_BYTES = 8 * 1024;
 let slab = Buffer.allocUnsafeSlow(SLAB_BYTES);
 let slabOffset = 0;
+let onreadFields: readonly (symbol | undefined)[] | undefined;
 
 function copyReceivedBytes(count: number): Buffer {
   const isSmall = count <= SLAB_BYTES / 2;
@@ -71,23 +72,23 @@ function copyReceivedBytes(count: number): Buffer {
 export function consumeSocket(socket: Socket, listener: (chunk: Buffer) => void): void {
   socket.on('data', listener);
   if (!IS_NODE || socket.push !== Readable.prototype.push) return;
-  const fields = Object.getOwnPropertySymbols(socket);
-  const [buffer, callback] = ['kBuffer', 'kBufferCb'].map(name => fields.find(field => field.description === name));
+  const [buffer, callback] = (onreadFields ??= ['kBuffer', 'kBufferCb'].map(name =>
+    Object.getOwnPropertySymbols(socket).find(field => field.description === name),
+  ));
   const handle = (socket as { _handle?: { useUserBuffer?(buffer: Buffer): void } })._handle;
   if (!buffer || !callback || !handle?.useUserBuffer) return;
   let isDirect = false;
   socket.on('pause', () => (isDirect = false));
-  Object.assign(socket, {
-    // With `onread`, the socket's own method stops reading at once, so a paused socket would not notice a disconnect.
-    pause: Readable.prototype.pause,
-    [buffer]: received,
-    [callback]: (count: number): boolean => {
-      const chunk = copyReceivedBytes(count);
-      isDirect ||= socket.readableFlowing === true && socket.readableLength === 0;
-      if (!isDirect) return socket.push(chunk);
-      listener(chunk);
-      return true;
-    },
-  });
+  // With `onread`, the socket's own method stops reading at once, so a paused socket would not notice a disconnect.
+  socket.pause = Readable.prototype.pause as Socket['pause'];
+  const fields = socket as unknown as Record<symbol, unknown>;
+  fields[buffer] = received;
+  fields[callback] = (count: number): boolean => {
+    const chunk = copyReceivedBytes(count);
+    isDirect ||= socket.readableFlowing === true && socket.readableLength === 0;
+    if (!isDirect) return socket.push(chunk);
+    listener(chunk);
+    return true;
+  };
   handle.useUserBuffer(received);
 }

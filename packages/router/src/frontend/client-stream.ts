@@ -28,6 +28,18 @@ const { READY_FOR_QUERY } = backend;
  */
 const MAX_DEFERRED_BYTES = 1024 * 1024;
 
+/** Clients with the same login share one object of parameters. */
+const encodedParameters = new WeakMap<ReportedParameters, Buffer>();
+
+function encodeAll(parameters: ReportedParameters): Buffer {
+  let messages = encodedParameters.get(parameters);
+  if (messages === undefined) {
+    messages = Buffer.concat([...parameters].map(([name, value]) => backend.encodeParameterStatus(name, value)));
+    encodedParameters.set(parameters, messages);
+  }
+  return messages;
+}
+
 /** Buffers the output to one client, and remembers the parameter values that the client has received. */
 export class ClientStream {
   readonly #out: WriteBuffer;
@@ -162,8 +174,10 @@ export class ClientStream {
   /** Sends ParameterStatus for each value that differs from the one the client last received. */
   syncParameters(parameters: ReportedParameters): void {
     if (parameters === this.#reportedParameters) return;
-    for (const [name, value] of parameters)
-      if (this.#reportedParameters.get(name) !== value) this.#sendParameter(name, value);
+    if (this.#reportedParameters === NO_REPORTED_PARAMETERS) this.#out.add(encodeAll(parameters));
+    else
+      for (const [name, value] of parameters)
+        if (this.#reportedParameters.get(name) !== value) this.#sendParameter(name, value);
     this.#reportedParameters = parameters;
     if (this.#startupParameters === NO_REPORTED_PARAMETERS) this.#startupParameters = parameters;
   }

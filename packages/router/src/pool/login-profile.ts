@@ -4,9 +4,9 @@
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginProfile {
   /**
-   * A hash that stays the same as long as a login produces an equivalent session. It covers the role and database OIDs,
+   * A text that stays the same as long as a login produces an equivalent session. It covers the role and database OIDs,
    * the ALTER ROLE … SET and ALTER DATABASE … SET entries, the preloaded libraries and the right to connect. A
-   * connection opened before the hash changed must not serve a client that logged in after the change.
+   * connection opened before it changed must not serve a client that logged in after the change.
    */
   readonly signature: string;
   /** OID of the role. The OID changes when a role is dropped and recreated. */
@@ -50,37 +50,49 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
-const COLUMN_COUNT = 8;
+const COLUMN_COUNT = 7;
+const ROUTER_SETTING_PREFIX = 'understudy.';
+const DATE_STYLE_PREFIX = 'DateStyle=';
 
 /**
- * The select list that {@link parseLoginProfile} parses. In the enclosing query, `r` must be a pg_roles row and `d` a
- * pg_database row, possibly null. The columns need no special privileges.
- *
- * The hash leaves out role membership, most role attributes and the configuration file. Changes to those also reach
- * running sessions, so they need no new connection.
+ * Follows `FROM pg_roles AS r` in a query for {@link LOGIN_PROFILE_COLUMNS}. `$1` is the role's name, and `$2` the
+ * database's. Before PostgreSQL 17, pg_database has no `dathasloginevt`, and the name refers to the outer column.
  */
-export const LOGIN_PROFILE_COLUMNS = `
-  pg_catalog.hashtextextended(pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
+export const LOGIN_PROFILE_JOIN: string = `CROSS JOIN (SELECT false AS dathasloginevt) AS absent
+  LEFT JOIN LATERAL (SELECT oid, datallowconn, dathasloginevt FROM pg_catalog.pg_database
+    WHERE datname OPERATOR(pg_catalog.=) $2::pg_catalog.name) AS d ON true
+  WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name`;
+
+/**
+ * The select list that {@link parseLoginProfile} parses. The columns need no special privileges. Every login runs it,
+ * and most of the cost is the start of each plan node, so it reads each catalog once and neither sorts nor aggregates.
+ *
+ * The signature leaves out role membership, most role attributes and the configuration file. Changes to those also
+ * reach running sessions, so they need no new connection.
+ */
+export const LOGIN_PROFILE_COLUMNS: string = `
+  pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
-    CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END,
-    (SELECT pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole) FROM pg_catalog.pg_db_role_setting AS s
-      WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]))), 0),
+    CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END),
   r.oid,
   d.oid,
-  COALESCE((pg_catalog.to_json(d) OPERATOR(pg_catalog.->>) 'dathasloginevt')::pg_catalog.bool, false),
-  EXISTS (SELECT FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
-    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
-      AND pg_catalog.starts_with(c, 'DateStyle=')),
+  d.dathasloginevt,
   pg_catalog.pg_conf_load_time(),
   CASE WHEN r.rolsuper THEN pg_catalog.current_setting('superuser_reserved_connections')::pg_catalog.int4 ELSE 0 END
     OPERATOR(pg_catalog.+)
-  CASE WHEN r.rolsuper OR EXISTS (SELECT 1 FROM pg_catalog.pg_roles AS g
-      WHERE g.rolname OPERATOR(pg_catalog.=) 'pg_use_reserved_connections' AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE'))
-    THEN COALESCE(pg_catalog.current_setting('reserved_connections', true), '0')::pg_catalog.int4 ELSE 0 END,
-  (SELECT pg_catalog.json_agg(pg_catalog.substr(c, 12) ORDER BY s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0)
-     FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
-    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
-      AND pg_catalog.starts_with(c, 'understudy.'))`;
+  CASE WHEN pg_catalog.pg_has_role(r.oid, pg_catalog.to_regrole('pg_use_reserved_connections')::pg_catalog.oid, 'USAGE')
+    THEN pg_catalog.current_setting('reserved_connections', true)::pg_catalog.int4 ELSE 0 END,
+  pg_catalog.to_json(ARRAY(
+    SELECT pg_catalog.json_build_array(s.setrole, s.setdatabase, pg_catalog.hash_array_extended(s.setconfig, 0)::pg_catalog.text,
+      ARRAY(SELECT c FROM pg_catalog.unnest(s.setconfig) AS c
+        WHERE c OPERATOR(pg_catalog.^@) ANY ('{${ROUTER_SETTING_PREFIX},${DATE_STYLE_PREFIX}}')))
+    FROM pg_catalog.pg_db_role_setting AS s
+    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])))`;
+
+/** A row of pg_db_role_setting. An OID of '0' stands for all. Other entries may be secret, or in another encoding. */
+type StoredSettings = readonly [roleOid: string, databaseOid: string, hash: string, entries: readonly string[]];
+
+const getPrecedence = ([role, database]: StoredSettings): number => 2 * Number(role !== '0') + Number(database !== '0');
 
 /**
  * Parses the {@link LOGIN_PROFILE_COLUMNS}, which must be the last columns of the row. Returns {@link
@@ -88,17 +100,19 @@ export const LOGIN_PROFILE_COLUMNS = `
  */
 export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
   if (row === undefined || row.length < COLUMN_COUNT) return UNKNOWN_LOGIN_PROFILE;
-  const [signature, role, database, trigger, dateStyle, configLoadTime, reserved, routerSettings] = row.slice(
-    -COLUMN_COUNT,
-  );
+  const [attributes, role, database, trigger, configLoadTime, reserved, settings] = row.slice(-COLUMN_COUNT);
+  const stored = (JSON.parse(settings ?? '[]') as StoredSettings[]).sort((a, b) => getPrecedence(a) - getPrecedence(b));
+  const entries = stored.flatMap(each => each[3]);
   return {
-    signature: signature ?? '',
+    signature: `${attributes} ${stored.map(each => `${getPrecedence(each)}:${each[2]}`)}`,
     roleOid: role ?? '',
     databaseOid: database ?? '',
     hasLoginTrigger: trigger === 't',
-    hasDateStyle: dateStyle === 't',
+    hasDateStyle: entries.some(entry => entry.startsWith(DATE_STYLE_PREFIX)),
     configLoadTime: configLoadTime ?? '',
     reservedSlots: Number(reserved ?? 0),
-    routerSettings: routerSettings == null ? [] : (JSON.parse(routerSettings) as string[]),
+    routerSettings: entries
+      .filter(entry => entry.startsWith(ROUTER_SETTING_PREFIX))
+      .map(entry => entry.slice(ROUTER_SETTING_PREFIX.length)),
   };
 }

@@ -1,7 +1,6 @@
 // Groups clients into pool users. Clients whose logins produce equivalent sessions get the same `PoolUser`, and so
 // share backend connections.
 
-import { createHash } from 'node:crypto';
 import type { ReadBarrier } from '@understudy/core/routing';
 import type { BackendCredential } from '../backend/login.ts';
 import { createStringCache } from '../backend/string-cache.ts';
@@ -100,42 +99,28 @@ export class PoolUserRegistry {
       database,
       ...startupParameters,
     ]);
-    const commonFields = {
+    const createUser = (signature: string, connectionSharing: PoolUser['connectionSharing']): PoolUser => ({
       identity: { ...identity },
       database,
       startupParameters,
+      signature: `${++this.#lastId} ${signature}`,
+      connectionSharing,
+      loginBarrier: this.#createLoginBarrier(),
       profile,
       defaults: new LoginDefaults(),
       isCurrent: true,
       clientCount: 0,
-    };
-    if (profile.hasLoginTrigger) {
-      this.#lastId += 1;
-      return {
-        ...commonFields,
-        signature: `${this.#lastId} ${loginKey}`,
-        connectionSharing: 'dedicated',
-        loginBarrier: this.#createLoginBarrier(),
-      };
-    }
-    // A client must never use a connection that logged in with a password which that client has not proved.
-    const credentialDigest = createHash('sha256').update(JSON.stringify(identity.credential)).digest('base64');
+    });
+    if (profile.hasLoginTrigger) return createUser(loginKey, 'dedicated');
     const signature = `${profile.signature} ${loginKey}`;
-    const key = `${credentialDigest} ${signature}`;
+    // A client must never use a connection that logged in with a password which that client has not proved.
+    const key = `${getCredentialKey(identity.credential)} ${signature}`;
     let user = this.#bySignature.get(key);
     // Also create a new pool user if the defaults have changed. This covers a role change that was later reverted: the
     // signature is the same as before, but connections opened in between have the changed defaults and must not serve
     // new clients.
-    if (user === undefined || user.defaults.haveChanged) {
-      this.#lastId += 1;
-      user = {
-        ...commonFields,
-        signature: `${this.#lastId} ${signature}`,
-        connectionSharing: 'shared',
-        loginBarrier: this.#createLoginBarrier(),
-      };
-      this.#bySignature.set(key, user);
-    }
+    if (user === undefined || user.defaults.haveChanged)
+      this.#bySignature.set(key, (user = createUser(signature, 'shared')));
     const previous = this.#latestByLogin.get(loginKey);
     if (previous !== user) {
       if (previous !== undefined) previous.isCurrent = false;
@@ -145,4 +130,9 @@ export class PoolUserRegistry {
     user.profile = profile;
     return user;
   }
+}
+
+function getCredentialKey(credential: BackendCredential): string {
+  if (credential.kind !== 'keys') return JSON.stringify(credential);
+  return `${credential.keys.clientKey.toString('base64')}:${credential.keys.serverKey?.toString('base64')}`;
 }

@@ -61,7 +61,6 @@ const TERMINATION_TIMEOUT_MS = 2_000;
 const CANCEL_INTERVAL_MS = 20;
 
 export interface SessionOptions {
-  readonly context: SessionContext;
   readonly socket: Socket;
   readonly user: PoolUser;
   /** The client's startup settings. */
@@ -69,7 +68,6 @@ export interface SessionOptions {
   readonly routerSettings: RouterSettings;
   /** The read-your-writes token that the client connected with. */
   readonly token: string | null;
-  readonly onEnd: () => void;
 }
 
 /**
@@ -110,7 +108,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** The size of the prepared statements at that time. */
   #statementBytes = 0;
 
-  constructor({ context, socket, user, settings, routerSettings, token, onEnd }: SessionOptions) {
+  constructor(
+    context: SessionContext,
+    { socket, user, settings, routerSettings, token }: SessionOptions,
+    onEnd: () => void,
+  ) {
     const { options, databases } = context;
     const { database } = user;
     const caches = databases.get(database, user.identity);
@@ -280,6 +282,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   onTerminate(): void {
     this.end();
+    // The client sends nothing more, so the socket need not wait for its close.
+    if (this.#socket.writableLength === 0) this.#socket.destroy();
   }
 
   areEarlierRequestsDone(request: ClientRequest | null): boolean {

@@ -165,7 +165,7 @@ function getOwnProperty<T>(map: Readonly<Record<string, T>>, name: string): T | 
 
 function extractRouterStartupParameters(parameters: ReadonlyMap<string, string>): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
-  for (const [, name, quoted, plain] of (parameters.get('options') ?? '').matchAll(ROUTER_OPTION_PATTERN))
+  for (const [, name, quoted, plain] of parameters.get('options')?.matchAll(ROUTER_OPTION_PATTERN) ?? [])
     found.set(name as string, (quoted ?? plain) as string);
   for (const [name, value] of parameters)
     if (name.startsWith(ROUTER_SETTING_PREFIX)) found.set(name.slice(ROUTER_SETTING_PREFIX.length), value);

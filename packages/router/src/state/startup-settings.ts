@@ -39,7 +39,7 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
     if (STARTUP_ONLY_SETTINGS.has(key)) startupOnly.set(key, value);
     else settings.set(key, value);
   };
-  const options = parseOptions(parameters.get('options') ?? '');
+  const options = parameters.has('options') ? parseOptions(parameters.get('options')!) : [];
   if (options === null) startupOnly.set('options', parameters.get('options') as string);
   else for (const [name, value] of options) addSetting(name, value);
   // As in PostgreSQL, a named parameter overrides `options`.
