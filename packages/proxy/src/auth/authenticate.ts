@@ -13,6 +13,7 @@ import {
   FrontendMessageType,
   frontend,
   ProtocolError,
+  type ScramSecret,
   ScramServer,
 } from '@understudy/wire';
 import { takeRandomBytes } from '../random-bytes.ts';
@@ -35,14 +36,14 @@ export interface AuthenticationResult {
  * Runs the exchange of `method`. Returns `refused` for a wrong password, and null if the client disconnects, as
  * psql does when it has no password yet.
  *
- * @param lookup The SCRAM exchange begins while this is pending, because its first round trip is the same for all roles.
+ * @param role Must be known before the first request for a password, which pg_isready takes for readiness.
  * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
- * @throws RouterFailure on a protocol violation, or the error of `lookup`.
+ * @throws RouterFailure on a protocol violation.
  */
 export async function authenticateClient(
   { socket, user }: LoginRequest,
   method: AuthenticationMethod,
-  lookup: Promise<RoleLookupResult>,
+  role: RoleLookupResult,
   certificateBinding: Buffer | null,
   buffered: Buffer,
 ): Promise<AuthenticationResult | 'refused' | null> {
@@ -50,15 +51,19 @@ export async function authenticateClient(
   let outcome: ExchangeOutcome = { credential: { kind: 'none' } };
   try {
     // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.
-    const md5Hash = method === 'md5' ? (await lookup).md5Hash : null;
-    if (md5Hash !== null) outcome = await exchangeMd5(socket, messages, md5Hash);
+    if (method === 'md5' && role.md5Hash !== null) outcome = await exchangeMd5(socket, messages, role.md5Hash);
     else if (method !== 'cert')
-      outcome = await exchangeScram(socket, messages, lookup, socket instanceof TLSSocket ? certificateBinding : null);
+      outcome = await exchangeScram(
+        socket,
+        messages,
+        role.secret,
+        socket instanceof TLSSocket ? certificateBinding : null,
+      );
   } catch (error) {
     throw error instanceof ProtocolError ? protocolViolationError(error.message) : error;
   }
   if (outcome === null || outcome === 'refused') return outcome;
-  const { exists, login, connectionLimit } = await lookup;
+  const { exists, login, connectionLimit } = role;
   if (!exists) throw accessDeniedError(`role "${user}" does not exist`);
   // A session usually starts in this turn of the event loop, and its first messages then share the write.
   socket.cork();
@@ -75,13 +80,13 @@ type ExchangeOutcome = { readonly credential: BackendCredential; readonly lastMe
 async function exchangeScram(
   socket: Socket,
   messages: PasswordMessageReader,
-  lookup: Promise<RoleLookupResult>,
+  secret: ScramSecret,
   channelBinding: Buffer | null,
 ): Promise<ExchangeOutcome> {
   socket.write(backend.encodeAuthenticationSasl(ScramServer.mechanisms(channelBinding)));
   const clientFirstMessage = await messages.next();
   if (clientFirstMessage === null) return null;
-  const scramServer = new ScramServer((await lookup).secret, takeRandomBytes(18).toString('base64'), channelBinding);
+  const scramServer = new ScramServer(secret, takeRandomBytes(18).toString('base64'), channelBinding);
   const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
   socket.write(backend.encodeAuthenticationSaslContinue(scramServer.challenge(mechanism, data)));
   const clientFinalMessage = await messages.next();

@@ -214,15 +214,11 @@ export class ClientAcceptor {
     const method = await checkAccess(this.#accessRules(), request, name =>
       this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)),
     );
-    const lookup = this.#lookups
+    const role = await this.#lookups
       .run(socket, () => this.#verifiers.lookup(user, database))
       .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
-    // The client may leave before the result is needed.
-    lookup.then(
-      ({ md5Hash }) => method === 'scram-sha-256' && md5Hash !== null && this.#verifiers.warnAboutMd5Role(user),
-      () => undefined,
-    );
-    const result = await authenticateClient(request, method, lookup, this.#tls?.channelBinding ?? null, buffered);
+    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
+    const result = await authenticateClient(request, method, role, this.#tls?.channelBinding ?? null, buffered);
     if (result === null) return null;
     if (result !== 'refused' && !(await this.#verifiers.isOutdated(result.identity, database))) return result;
     this.#onRefusedLogin(address, user);

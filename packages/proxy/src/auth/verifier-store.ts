@@ -41,7 +41,14 @@ const QUERIES = {
     's.valid_until',
     'understudy.user_secret($1::pg_catalog.name) AS s, pg_catalog.pg_roles',
   ),
-  catalog: verifierQuery('r.rolpassword', 'r.rolvaliduntil', 'pg_catalog.pg_authid'),
+  /** On an external server, the role may have been granted only these columns. */
+  catalog: verifierQuery(
+    's.rolpassword',
+    's.rolvaliduntil',
+    `(SELECT rolpassword, rolvaliduntil FROM pg_catalog.pg_authid
+      WHERE rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name) AS s, pg_catalog.pg_roles`,
+  ),
+  member: verifierQuery('r.rolpassword', 'r.rolvaliduntil', 'pg_catalog.pg_authid'),
   isFunctionTrusted: new PreparedInternalQuery(IS_USER_SECRET_TRUSTED_SQL),
   profile: new PreparedInternalQuery(
     `SELECT ${LOGIN_PROFILE_COLUMNS} FROM pg_catalog.pg_roles AS r ${LOGIN_PROFILE_JOIN}`,
@@ -441,7 +448,7 @@ export class ScramVerifierStore {
 async function queryRoleOnMember(connection: BackendConnection, names: readonly string[]): Promise<Rows> {
   if (!mayReadCatalog.has(connection))
     mayReadCatalog.set(connection, (await connection.query(MAY_READ_CATALOG_SQL))[0]?.[0] === 't');
-  return await (mayReadCatalog.get(connection) ? QUERIES.catalog : QUERIES.function).run(connection, names);
+  return await (mayReadCatalog.get(connection) ? QUERIES.member : QUERIES.function).run(connection, names);
 }
 
 function parseRoleRecord([row]: Rows): RoleRecord | null {

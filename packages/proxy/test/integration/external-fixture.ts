@@ -3,7 +3,7 @@
 import { type ExternalClusterStatus } from '@understudy/core/routing';
 import { createPolledTopology, type ServerDiscoveryConfig } from '@understudy/router';
 import pg from 'pg';
-import { CREDENTIALS, type Sandbox, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, type Sandbox, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { startTestCluster, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import type { ProxyOptions } from '../../src/options.ts';
 import { ProxyServer } from '../../src/proxy-server.ts';
@@ -40,6 +40,8 @@ export class ExternalServers {
 
   static async open(replicaCount = 1): Promise<ExternalServers> {
     const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
+    // Only Understudy's own agents grant this.
+    await sql(primary, 'REVOKE ALL ON pg_authid FROM understudy_router', 'understudy_agent');
     return new ExternalServers(sandbox, primary, replicas);
   }
 

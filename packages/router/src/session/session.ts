@@ -282,8 +282,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   onTerminate(): void {
     this.end();
-    // The client sends nothing more, so the socket need not wait for its close.
-    if (this.#socket.writableLength === 0) this.#socket.destroy();
   }
 
   areEarlierRequestsDone(request: ClientRequest | null): boolean {
