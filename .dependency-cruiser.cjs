@@ -4,25 +4,29 @@ const { statSync } = require('node:fs');
 
 /** For each package, the other packages that it may import. */
 const PACKAGES = {
-  core: [],
+  sql: [],
+  core: ['sql'],
   wire: [],
   os: ['core'],
-  postgres: ['core', 'wire', 'os'],
-  router: ['core', 'wire', 'os'],
-  proxy: ['core', 'wire', 'os', 'router'],
-  server: ['core', 'wire', 'os', 'postgres', 'router', 'proxy'],
+  postgres: ['sql', 'core', 'wire', 'os'],
+  router: ['sql', 'core', 'wire', 'os'],
+  proxy: ['sql', 'core', 'wire', 'os', 'router'],
+  store: ['core', 'os'],
+  agent: ['sql', 'core', 'wire', 'os', 'postgres', 'store'],
+  archive: ['core', 'os', 'postgres', 'store'],
+  server: ['sql', 'core', 'wire', 'os', 'postgres', 'router', 'proxy', 'store', 'agent', 'archive'],
   dashboard: ['core', 'server'],
 };
 
 /** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
 const LAYERS = {
-  'core/src': 'activity import archive wal failover recovery routing schemas sql cluster',
+  'core/src': 'activity import archive wal failover recovery routing schemas cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
-  'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
+  'sql/src': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive store certificates log',
-  'server/src/agent': 'actions maintenance monitoring state',
+    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api proxy certificates log',
+  'agent/src': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'postgres/src': 'import inspection rewind datadir instance script config formats client install',
 };
@@ -41,7 +45,7 @@ const packageRules = Object.entries(PACKAGES).map(([name, allowed]) =>
 );
 
 /** Other packages import these only by name, and so reach only the `exports` of their package.json. */
-const entryPointRules = ['os', 'postgres', 'router', 'proxy'].map(name =>
+const entryPointRules = ['sql', 'os', 'postgres', 'router', 'proxy', 'store', 'agent', 'archive'].map(name =>
   forbid(`${name}-is-imported-through-its-entry-points`, `^packages/(?!${name}/)[^/]+/src/`, {
     path: `^packages/${name}/`,
     dependencyTypes: ['local'],
@@ -63,8 +67,11 @@ module.exports = {
     ...packageRules,
     ...entryPointRules,
     ...layerRules,
-    forbid('core-has-no-node-modules', '^packages/core/src/', { dependencyTypes: ['core'] }),
-    forbid('core-depends-on-zod-only', '^packages/core/src/', { path: 'node_modules', pathNot: 'node_modules/zod/' }),
+    forbid('pure-code-has-no-node-modules', '^packages/(core|sql)/src/', { dependencyTypes: ['core'] }),
+    forbid('pure-code-depends-on-zod-only', '^packages/(core|sql)/src/', {
+      path: 'node_modules',
+      pathNot: 'node_modules/zod/',
+    }),
     // Under root, node:fs would follow the links that PostgreSQL's account has planted (os/src/root/confine.ts).
     forbid('files-are-accessed-through-os/fs', '^packages/(?!os/src/(root/|fs[.]ts|account[.]ts))[^/]+/src/', {
       path: '^(node:)?fs(/promises)?$',
@@ -78,12 +85,9 @@ module.exports = {
       path: '^packages/server/',
       pathNot: '^packages/server/src/api/types',
     }),
-    // The agent and the proxy are separate processes, which share state only through the store.
-    forbid('agent-and-proxy-are-independent', '^packages/server/src/(agent|api|tour)/', {
-      path: '^packages/(server/src/)?proxy/',
-    }),
-    forbid('api-does-not-import-agent', '^packages/server/src/(api|tour)/', {
-      path: '^packages/server/src/agent/',
+    // The agents and the proxy are other processes, which the API knows only through the store.
+    forbid('api-imports-neither-agent-nor-proxy', '^packages/server/src/(api|tour)/', {
+      path: '^packages/(agent|proxy|server/src/proxy[^/]*)/',
     }),
     // A worker runs the whole proxy. The proxy's parts see only the state that workers share.
     forbid('proxy-parts-do-not-import-the-server', '^packages/proxy/src/(auth|admin)/', {

@@ -1,6 +1,6 @@
-// Measures a client that connects for each request, as PHP, CGI and serverless functions do. pgbench logs in with SCRAM,
-// sends a few statements and leaves, in turn through the router and through PgBouncer. The figures are the CPU time of
-// a visit and the visits in a second, each divided by PgBouncer's.
+// Measures a client that connects for each request, as PHP, CGI and serverless functions do. pgbench logs in with
+// SCRAM, sends a few statements and leaves, in turn through the router and through PgBouncer. The figures are the CPU
+// time of a visit and the visits in a second, each divided by PgBouncer's.
 //
 //     npm run bench -- visits [--rounds 5] [--visits 2000]
 
@@ -29,7 +29,7 @@ const CASES = [
   ['log in, two SETs, three reads', 'disable', SETS + READ.repeat(3)],
   ['log in with TLS, read', 'require', READ],
 ] as const;
-/** With one iteration, pgbench's own hashing does not crowd the machine. Neither pooler hashes a password at a login. */
+/** With one iteration, pgbench's own hashing does not crowd the machine. Neither pooler hashes at a login. */
 const ROLE_SQL = `SET scram_iterations = 1; CREATE ROLE shop LOGIN PASSWORD 'shop'; GRANT SELECT ON pgbench_accounts TO shop`;
 
 interface Pooler {

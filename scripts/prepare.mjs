@@ -124,7 +124,7 @@ if (readStamp('installed') !== lock && !(isForStart && readStamp('installed') ==
   writeStamp('installed', omitsTools ? withoutTools : lock);
 }
 
-const packages = ['core', 'wire', 'os', 'postgres', 'router', 'proxy', 'server'];
+const packages = ['sql', 'core', 'wire', 'os', 'postgres', 'router', 'proxy', 'store', 'agent', 'archive', 'server'];
 const code = hashSources(...packages.map(name => `packages/${name}`));
 if (
   readStamp('built') !== code ||

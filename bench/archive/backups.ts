@@ -7,11 +7,11 @@ import { promisify } from 'node:util';
 import type { ArchivedPosition } from '@understudy/core/archive';
 import type { OsAccount } from '@understudy/os';
 import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
-import { Archive } from '../../packages/server/src/archive/archive.ts';
-import { takeBackupToArchive } from '../../packages/server/src/archive/base-backup.ts';
-import { restoreToPointInTime } from '../../packages/server/src/archive/point-in-time-recovery.ts';
-import { DirectoryStorage } from '../../packages/server/src/archive/storage/directory.ts';
-import { archiveWal, queryIdentityAndWalPosition } from '../../packages/server/src/archive/wal-session.ts';
+import { Archive } from '../../packages/archive/src/archive.ts';
+import { takeBackupToArchive } from '../../packages/archive/src/base-backup.ts';
+import { restoreToPointInTime } from '../../packages/archive/src/point-in-time-recovery.ts';
+import { DirectoryStorage } from '../../packages/archive/src/storage/directory.ts';
+import { archiveWal, queryIdentityAndWalPosition } from '../../packages/archive/src/wal-session.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import {
   CREDENTIALS,

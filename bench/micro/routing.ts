@@ -20,7 +20,7 @@ import {
   recordRequestStart,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { Fingerprinter, type ParseTree, SqlClassifier, type SqlParser } from '@understudy/core/sql';
+import { Fingerprinter, type ParseTree, SqlClassifier, type SqlParser } from '@understudy/sql';
 
 const ROUNDS = 7;
 

@@ -4,15 +4,14 @@ import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from '
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build } from 'esbuild';
+import { PROGRAMS, programUrl } from './dist/program-url.js';
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
-/** The command and the programs that it starts. */
-const PROGRAMS = ['cli/main', 'agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread', 'testing/guardian'];
 /** The package's dependencies are loaded from node_modules on demand. Its development dependencies are bundled. */
 const { dependencies, version: packageVersion } = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'));
 
-const entryPoint = program => ({ in: join(dist, `${program}.js`), out: program.replaceAll('/', '-') });
+const entryPoint = program => ({ in: fileURLToPath(programUrl(program)), out: program.replaceAll('/', '-') });
 
 /**
  * The AWS SDK is bundled because its later releases need Node.js 22, and a pinned dependency would still install the
@@ -28,7 +27,10 @@ const separateAwsSdk = {
 
 rmSync(bundle, { recursive: true, force: true });
 const { metafile } = await build({
-  entryPoints: [...PROGRAMS.map(entryPoint), entryPoint('testing/index'), { in: '@aws-sdk/client-s3', out: 'aws-sdk' }],
+  entryPoints: [
+    ...[...Object.keys(PROGRAMS), 'testing/index'].map(entryPoint),
+    { in: '@aws-sdk/client-s3', out: 'aws-sdk' },
+  ],
   plugins: [separateAwsSdk],
   // The output is flat and as deep below the package root as the modules, so paths relative to import.meta.url still
   // resolve.

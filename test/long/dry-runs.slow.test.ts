@@ -8,8 +8,8 @@ import type { CommandContext } from '../../packages/server/src/cli/context/comma
 import { createProgram } from '../../packages/server/src/cli/program/program.ts';
 import { clusterPaths } from '../../packages/server/src/cluster-dir/paths.ts';
 import { loadServiceSettings } from '../../packages/server/src/settings/service.ts';
-import { callEtcd } from '../../packages/server/src/store/etcd/nodes.ts';
-import { toBase64 } from '../../packages/server/src/store/etcd/values.ts';
+import { callEtcd } from '../../packages/store/src/etcd/nodes.ts';
+import { toBase64 } from '../../packages/store/src/etcd/values.ts';
 import { createDocRunner, describeOnMachines, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
 import { TestCluster, UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';

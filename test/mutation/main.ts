@@ -42,7 +42,7 @@ for (const name of names) {
       '**',
       '!/package.json',
       '!/tsconfig.base.json',
-      '!/packages/{core,router,wire}/**',
+      '!/packages/{core,router,sql,wire}/**',
       '!/test/mutation/*.ts',
       'dist',
     ],

@@ -4,9 +4,9 @@
 
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { findStatementEnds } from '@understudy/core/sql';
-import { loadParser } from '../../packages/core/test/sql/parser.ts';
-import { findMissedReferences } from '../../packages/core/test/sql/scanner-bound.ts';
+import { findStatementEnds } from '@understudy/sql';
+import { loadParser } from '../../packages/sql/test/parser.ts';
+import { findMissedReferences } from '../../packages/sql/test/scanner-bound.ts';
 import { getDebianSource } from '../apps/debian-source.ts';
 
 const PSQL_COMMANDS_AND_COPY_DATA = /^copy [^;]*from stdin[^;]*;[^;]*?^\\\.$|^\\.*$/gim;

@@ -1,6 +1,6 @@
 // Scenarios that set each setting on which a route depends at each level: session, role, database and cluster.
 
-import type { RoutingSettingName } from '@understudy/core/sql';
+import type { RoutingSettingName } from '@understudy/sql';
 import { parseScenario, type Scenario } from './scenario.ts';
 
 /** For each setting, the values that change a route. The type requires an entry for a new setting. */

@@ -472,9 +472,8 @@ export class ProxyServer {
         socket,
         user: components.router.poolUsers.resolve(identity, database, startupOnlyParameters, login),
         settings,
-        // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
-        // A connection to a replica would not have that state, so all of this session's statements are routed to the
-        // primary.
+        // A login trigger may set session state, which then exists only on the backend where the trigger ran.
+        // A replica would not have that state, so all of this session's statements are routed to the primary.
         routerSettings: login.hasLoginTrigger
           ? { ...requestedSettings.routerSettings, route: 'primary' }
           : requestedSettings.routerSettings,

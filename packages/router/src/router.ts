@@ -4,7 +4,7 @@
 // servers' data, so the proxy replaces it as a whole when the topology's `generation` changes.
 
 import { createSessionConsistencyState, UnusableReplicas } from '@understudy/core/routing';
-import type { SqlParser } from '@understudy/core/sql';
+import type { SqlParser } from '@understudy/sql';
 import { ConnectionRegistry } from './backend/connection-registry.ts';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';

@@ -1,6 +1,6 @@
 // Builds classified client requests and sessions for unit tests.
 
-import { SqlClassifier } from '@understudy/core/sql';
+import { SqlClassifier } from '@understudy/sql';
 import { SettingValueMap } from '../src/backend/settings-set.ts';
 import { loadSqlParser } from '../src/catalog/sql-parser.ts';
 import { addSqlTextToRequest, type ClientRequest, createRequest, endRequest } from '../src/requests/client-request.ts';

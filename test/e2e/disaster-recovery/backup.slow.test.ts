@@ -3,9 +3,9 @@ import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, r
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { startS3TestServer } from '../../../packages/archive/test/s3-server.ts';
 import { lockDirectory } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
-import { startS3TestServer } from '../../../packages/server/test/support/s3-server.ts';
 import { primaryOf, TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { expectSuccess, run, waitForExit } from '../../support/program.ts';
 import { has } from '../../support/requirements.ts';

@@ -11,8 +11,8 @@ import {
   type BoundSocketHandle,
   bindSocketHandle,
 } from '../../../packages/server/src/proxy/workers/bound-handle.ts';
-import { EtcdStore } from '../../../packages/server/src/store/etcd/store.ts';
-import { threeMembers } from '../../../packages/server/test/store/fixture.ts';
+import { EtcdStore } from '../../../packages/store/src/etcd/store.ts';
+import { threeMembers } from '../../../packages/store/test/fixture.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { freePort } from '../../support/free-port.ts';

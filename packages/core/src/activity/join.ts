@@ -1,6 +1,6 @@
 // Joins the routers' clients with the servers' backends, and finds out who blocks whom.
 
-import { redactStatement } from '../sql/index.ts';
+import { redactStatement } from '@understudy/sql';
 import type { RouterClient, ServerBackend, SessionActivity, WorkerActivity } from './types.ts';
 
 /** A backend that serves no client is listed once it has been busy for this long, as after its client has left. */

@@ -10,7 +10,6 @@ export * from './duration.ts';
 export * from './errors.ts';
 export * from './event-levels.ts';
 export * from './events.ts';
-export * from './extensions.ts';
 export * from './failover-config.ts';
 export * from './failover-timing.ts';
 export * from './glossary.ts';

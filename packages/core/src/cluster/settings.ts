@@ -1,7 +1,7 @@
 // Derives the types and defaults of Understudy's configuration from the table of settings.
 
+import type { ExtensionFunctions } from '@understudy/sql';
 import type { LogLevel } from './event-levels.ts';
-import type { ExtensionFunctions } from './extensions.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 import { SERVICE_SETTINGS_TABLE } from './service-settings-table.ts';
 import { SETTINGS_TABLE } from './settings-table.ts';

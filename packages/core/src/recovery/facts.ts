@@ -1,7 +1,7 @@
 // The inputs of `decideRecovery`. A `findings` field holds the results of the checks that earlier decisions asked for;
 // an absent finding has not been checked yet.
 
-import type { ReadyForQueryStatus } from '../sql/transaction/state.ts';
+import type { ReadyForQueryStatus } from '@understudy/sql';
 import type { LostSessionState } from './lost-session-state.ts';
 
 /** The value of the setting `understudy.continuity`. */

@@ -1,6 +1,6 @@
 // The catalogue of the reasons for a routing decision, with their descriptions and with advice for operators.
 
-import { type ClassificationReasonCode, describeClassificationReason } from '../sql/statement/reasons.ts';
+import { type ClassificationReasonCode, describeClassificationReason } from '@understudy/sql';
 
 interface RouteReasonDefinition {
   readonly description: string;

@@ -1,11 +1,11 @@
 // Validates Understudy's configuration, with a zod schema that is built from the table of settings.
 
+import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql';
 import * as z from 'zod';
 import { parseBytes } from '../cluster/bytes.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
-import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '../cluster/extensions.ts';
 import { FAILOVER_PROFILES, type FailoverProfile } from '../cluster/failover-config.ts';
 import { isMemberId, MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
 import {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { findFunctionBehavior } from '../../src/cluster/extensions.ts';
+import { findFunctionBehavior } from '../../../sql/src/builtins/extensions.ts';
 
 const ADDITIONS = { 'acme/f*': 'session', 'acme/f': 'read', 'acme/tools.*': 'primary', 'tablefunc/*': 'read' } as const;
 

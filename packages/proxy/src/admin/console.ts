@@ -1,8 +1,8 @@
 // The proxy's admin console, similar to PgBouncer's SHOW commands.
 
-import type { RouterTableName } from '@understudy/core/sql';
 import { SerialQueue } from '@understudy/os';
 import type { LocalStatementResult } from '@understudy/router';
+import type { RouterTableName } from '@understudy/sql';
 import type { ActivityService } from '../activity/service.ts';
 import type { WorkerContext } from '../workers/worker-context.ts';
 import { formatClientsTable } from './clients-table.ts';

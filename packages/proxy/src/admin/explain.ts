@@ -1,7 +1,6 @@
 // Serves `SET understudy.explain`, with which `understudy explain` asks a running router for a statement's route.
 
 import { describeRouteReason, getRouteAdvice } from '@understudy/core/routing';
-import { ROUTING_SETTING_NAMES } from '@understudy/core/sql';
 import {
   type ExplainRequest,
   explainRoute,
@@ -10,6 +9,7 @@ import {
   resolveLoginSettings,
   type SessionContext,
 } from '@understudy/router';
+import { ROUTING_SETTING_NAMES } from '@understudy/sql';
 import type { ScramVerifierStore } from '../auth/verifier-store.ts';
 import type { ProxyOptions } from '../options.ts';
 

@@ -69,7 +69,7 @@ test.each([
     await sql(fixture.primary, `CREATE ROLE ${user} LOGIN PASSWORD 'pw'`);
     const client = await connectClient(fixture, { user, password: 'pw' });
     await until('a read on the replica', () =>
-      client.query(READ).then(async () => /^n2/.test(await lastRoute(client))),
+      client.query(READ).then(async () => (await lastRoute(client)).startsWith('n2')),
     );
     const writes = recordWrites();
     const [toClient, toPrimary]: [number[], Buffer[]] = [[], []];

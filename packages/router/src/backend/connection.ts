@@ -16,7 +16,7 @@ import {
   NO_LEFTOVERS,
   type ServerRunId,
 } from '@understudy/core/routing';
-import { isParserSetting } from '@understudy/core/sql';
+import { isParserSetting } from '@understudy/sql';
 import {
   type BackendCancelKey,
   BackendMessageType,

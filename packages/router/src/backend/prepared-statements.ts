@@ -4,7 +4,7 @@
 // A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of
 // the group.
 
-import { type StatementCacheEntry } from '@understudy/core/sql';
+import { type StatementCacheEntry } from '@understudy/sql';
 import {
   type ErrorFields,
   encodeErrorResponse,

@@ -9,7 +9,7 @@ import {
   type SqlClassifier,
   type StatementCacheEntry,
   TextTrait,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import { EMPTY_LIST } from './deque.ts';
 import {

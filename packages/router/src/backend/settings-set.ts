@@ -1,7 +1,7 @@
 // An immutable set of session settings, and the SQL that changes a backend from one set to another.
 
 import { createHash } from 'node:crypto';
-import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
+import { isParserSetting, isRoleSetting } from '@understudy/sql';
 import { countCharacters, createStringCache } from './string-cache.ts';
 
 /**

@@ -1,7 +1,7 @@
 // A database's cached catalog as the sessions of one role use it. All roles share one `CatalogPoller`, which documents
 // the methods that are passed on to it.
 
-import { CatalogSnapshot, LatestCatalogLookup, type SchemaChange } from '@understudy/core/sql';
+import { CatalogSnapshot, LatestCatalogLookup, type SchemaChange } from '@understudy/sql';
 import { type CatalogPoller, type LoadGoal } from './catalog-poller.ts';
 
 const NO_SETTINGS: ReadonlySet<string> = new Set();

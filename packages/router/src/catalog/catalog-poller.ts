@@ -6,8 +6,8 @@
 
 import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
-import type { ExtensionFunctions } from '@understudy/core/cluster';
 import { getServerKey } from '@understudy/core/routing';
+import type { ExtensionFunctions } from '@understudy/sql';
 import {
   CatalogGraph,
   CatalogIndex,
@@ -15,7 +15,7 @@ import {
   READ_CATALOG_ACTIVITY_SQL,
   readCatalogChanges,
   type SchemaChange,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';

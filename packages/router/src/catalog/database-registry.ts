@@ -9,7 +9,7 @@ import {
   SqlClassifier,
   type SqlParser,
   StatementCache,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { LRUCache } from 'lru-cache';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';

@@ -3,7 +3,7 @@
 // type has changed in this way. Prepared statements then cannot be shared.
 
 import { performance } from 'node:perf_hooks';
-import { type CatalogIndex, FIRST_NORMAL_OID, PREFER_SCANS_SQL } from '@understudy/core/sql';
+import { type CatalogIndex, FIRST_NORMAL_OID, PREFER_SCANS_SQL } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 
 /** A check that took less than this is repeated with every change. */

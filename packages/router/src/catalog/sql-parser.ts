@@ -1,7 +1,7 @@
 // Loads PostgreSQL's own SQL parser (libpg-query, compiled to WebAssembly), and replaces it when it fails.
 
 import { createRequire } from 'node:module';
-import type { ParseTree, SqlParser } from '@understudy/core/sql';
+import type { ParseTree, SqlParser } from '@understudy/sql';
 import { LRUCache } from 'lru-cache';
 
 /** One instance of the parser library. The function behaves like {@link SqlParser.parse}. */

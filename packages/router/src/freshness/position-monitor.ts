@@ -11,7 +11,7 @@ import {
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
-import { ROUTING_SETTING_NAMES } from '@understudy/core/sql';
+import { ROUTING_SETTING_NAMES } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE, StatementRefused } from '../backend/errors.ts';
 import { PreparedInternalQuery } from '../backend/internal-query.ts';

@@ -2,7 +2,7 @@
 
 import type { MemberId } from '@understudy/core/cluster';
 import { CostComparison, type RouteReason, routeReason } from '@understudy/core/routing';
-import type { StatementCacheEntry } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/sql';
 import type { PositionTracker } from './position-tracker.ts';
 
 export const CHEAPER_ON_PRIMARY: RouteReason = routeReason('cheaper-on-primary');

@@ -4,7 +4,7 @@
 
 import { isAscii } from 'node:buffer';
 import type { Socket } from 'node:net';
-import { canScanSqlBytes } from '@understudy/core/sql';
+import { canScanSqlBytes } from '@understudy/sql';
 import {
   BackendMessageType,
   backend,

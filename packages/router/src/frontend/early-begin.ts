@@ -8,7 +8,7 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type CheckoutRequest, decideCheckout, routeReason } from '@understudy/core/routing';
-import { type StatementRunStats } from '@understudy/core/sql';
+import { type StatementRunStats } from '@understudy/sql';
 import { runResetStep } from '../backend/apply-settings.ts';
 import { BackendConnection } from '../backend/connection.ts';
 import { append, EMPTY_LIST } from '../backend/deque.ts';

@@ -8,12 +8,7 @@ import {
   type RouteReason,
   type RouteReasonCode,
 } from '@understudy/core/routing';
-import {
-  isEndOfTransaction,
-  isReplicaReadReason,
-  type Statement,
-  type StatementCacheEntry,
-} from '@understudy/core/sql';
+import { isEndOfTransaction, isReplicaReadReason, type Statement, type StatementCacheEntry } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';

@@ -10,7 +10,7 @@ import {
   getStandbyClusterSource,
   parseConsistencyToken,
 } from '@understudy/core/routing';
-import type { RouterCommand } from '@understudy/core/sql';
+import type { RouterCommand } from '@understudy/sql';
 import {
   consistencyUnsupportedOnStandbyError,
   inFailedTransactionError,

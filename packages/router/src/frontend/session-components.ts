@@ -2,7 +2,7 @@
 // session recovery) reach the session's state and main loop without depending on `Session`.
 
 import { type RouteReason } from '@understudy/core/routing';
-import type { SqlClassifier } from '@understudy/core/sql';
+import type { SqlClassifier } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type DequeView } from '../backend/deque.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';

@@ -1,6 +1,6 @@
 // The services that all sessions of one router share, and the messages that routers in different workers exchange.
 
-import type { RouterTableName, SchemaChange } from '@understudy/core/sql';
+import type { RouterTableName, SchemaChange } from '@understudy/sql';
 import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';

@@ -13,7 +13,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { mayUsePrimary, routeReason } from '@understudy/core/routing';
-import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/core/sql';
+import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type DequeView } from '../backend/deque.ts';

@@ -7,7 +7,7 @@
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import { getServerKey, type RoutableServer } from '@understudy/core/routing';
-import type { StatementCacheEntry } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import { RouterFailure } from '../errors.ts';

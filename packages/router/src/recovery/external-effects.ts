@@ -2,7 +2,7 @@
 // rollback does not undo. The requests are classified again with the catalog of the next primary.
 
 import { performance } from 'node:perf_hooks';
-import { isReplayVerifiable, mayDefineStatefulCode, type ReferencedNames } from '@understudy/core/sql';
+import { isReplayVerifiable, mayDefineStatefulCode, type ReferencedNames } from '@understudy/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';

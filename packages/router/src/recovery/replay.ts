@@ -11,7 +11,7 @@
 //
 // `decideRecovery` decides whether a transaction is replayed, and whether equal responses suffice to continue it.
 
-import { behavesAsReadCommitted, isTransactionIndependentRead, type Statement } from '@understudy/core/sql';
+import { behavesAsReadCommitted, isTransactionIndependentRead, type Statement } from '@understudy/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { prependBeginToNextRequest } from '../frontend/transaction-opening.ts';

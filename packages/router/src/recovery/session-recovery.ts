@@ -10,7 +10,7 @@ import {
   type TransactionRecoveryFacts,
 } from '@understudy/core/recovery';
 import { MIXED_SESSIONS } from '@understudy/core/routing';
-import { isEndOfTransaction } from '@understudy/core/sql';
+import { isEndOfTransaction } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type RouterFailure, transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';

@@ -13,7 +13,7 @@ import {
   type SqlClassifier,
   type Statement,
   type StatementCacheEntry,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import { type MessageRange } from '../backend/connection.ts';
 import { append, createList, EMPTY_LIST } from '../backend/deque.ts';

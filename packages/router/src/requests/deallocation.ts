@@ -1,6 +1,6 @@
 // Follows the SQL command DEALLOCATE, which can also drop statements that a client has prepared with a Parse message.
 
-import type { StatementCacheEntry } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/sql';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { type ClientRequest, containsDeallocateAll, isDeallocateAllEffect } from './client-request.ts';
 import { withDeallocateSql } from './empty-statement.ts';

@@ -4,7 +4,7 @@
 //
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
-import { findStatementEnds, type Statement } from '@understudy/core/sql';
+import { findStatementEnds, type Statement } from '@understudy/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';

@@ -2,7 +2,7 @@
 // commands to restore the client's startup settings after a RESET. The client sees no response to an internal command
 // unless the command fails.
 
-import { findStatementEnds, type Statement } from '@understudy/core/sql';
+import { findStatementEnds, type Statement } from '@understudy/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';

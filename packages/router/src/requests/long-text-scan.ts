@@ -7,7 +7,7 @@ import {
   MAX_RESETS,
   type SessionEffect,
   type SqlClassifier,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { queryCanceledError, type RouterFailure, tooManyResetsError } from '../errors.ts';
 
 /** The size of a step. A shorter text needs no scan. */

@@ -1,7 +1,7 @@
 // Follows the cursors and portals of a transaction that only reads. At READ COMMITTED, the transaction needs nothing
 // from its reads once they have all ended, so it can then leave its replica without repeating them.
 
-import { isPlainRead, type StatementCacheEntry } from '@understudy/core/sql';
+import { isPlainRead, type StatementCacheEntry } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
 import { describeRequest } from './description/describe-request.ts';

@@ -7,7 +7,7 @@
 //
 // Source: RevalidateCachedQuery in src/backend/utils/cache/plancache.c
 
-import { PARSER_SETTINGS, TextTrait } from '@understudy/core/sql';
+import { PARSER_SETTINGS, TextTrait } from '@understudy/sql';
 import { BackendMessageType, backend, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { InternalStatement } from '../backend/internal-statement.ts';

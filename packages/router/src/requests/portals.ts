@@ -3,7 +3,7 @@
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-EXT-QUERY
 
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { type OpenPortals } from './description/request-description.ts';

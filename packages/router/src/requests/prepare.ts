@@ -10,7 +10,7 @@
 // statement therefore stays unnamed. key-lookups.ts has the exception.
 
 import { isAscii } from 'node:buffer';
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { append, EMPTY_LIST } from '../backend/deque.ts';

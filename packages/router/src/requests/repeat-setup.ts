@@ -1,6 +1,6 @@
 // Runs a transaction's savepoints and settings again, ahead of another request and hidden from the client.
 
-import { findStatementEnds } from '@understudy/core/sql';
+import { findStatementEnds } from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';

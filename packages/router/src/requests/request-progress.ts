@@ -2,7 +2,7 @@
 // attempts showed. Other files see a read-only view, and report events through its methods.
 
 import { type ReadBarrier, ReadWait, type RouteReason } from '@understudy/core/routing';
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import { type ResponseHandler } from '../backend/pending-responses.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { RequestInDoubt, RequestState } from './request-state.ts';

@@ -1,7 +1,7 @@
 // The queue of a session's requests that have not been sent yet. The queue's size in bytes drives backpressure on the
 // client.
 
-import { isEndOfTransaction } from '@understudy/core/sql';
+import { isEndOfTransaction } from '@understudy/sql';
 import { Deque } from '../backend/deque.ts';
 import type { ClientRequest } from './client-request.ts';
 

@@ -11,7 +11,7 @@ import {
   type SqlClassifier,
   type StatementCacheEntry,
   splitTransactionQuery,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import {
   FRAME_HEADER_BYTES,
   type FrameHandler,

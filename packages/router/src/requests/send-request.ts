@@ -7,7 +7,7 @@ import {
   type LatestCatalogLookup,
   type ParsedQuery,
   type Statement,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';

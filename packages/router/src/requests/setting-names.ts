@@ -1,5 +1,5 @@
 // Finds the names of the settings that a request passes to set_config() in parameters, or to setting helpers
-// (core/sql/catalog/setting-helpers.ts). PostgreSQL lists no custom settings, so the router must know their names.
+// (sql/src/catalog/setting-helpers.ts). PostgreSQL lists no custom settings, so the router must know their names.
 
 import {
   type FirstArgument,
@@ -7,7 +7,7 @@ import {
   getBuiltinCategory,
   normalizeSettingName,
   type ParsedQuery,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';

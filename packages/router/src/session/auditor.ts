@@ -1,7 +1,7 @@
 // Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
 // settings and its pins (state such as temporary tables that ties the session to the backend).
 
-import { maxSideEffectLevel, type SideEffectLevel } from '@understudy/core/sql';
+import { maxSideEffectLevel, type SideEffectLevel } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { sessionLockOnReplicaError } from '../errors.ts';

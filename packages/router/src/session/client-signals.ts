@@ -2,7 +2,7 @@
 // knows such an ID. The router therefore checks the caller's rights as pg_signal_backend in signalfuncs.c does,
 // lets the statement run, and turns the server's `false` into the signal and `true`.
 
-import { tokenizeSql } from '@understudy/core/sql';
+import { tokenizeSql } from '@understudy/sql';
 import { BackendMessageType, backend, FrontendMessageType, frontend } from '@understudy/wire';
 import { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';

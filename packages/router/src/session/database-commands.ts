@@ -1,7 +1,7 @@
 // Closes the router's own connections to a database that a client drops, renames, moves or copies. PostgreSQL does that
 // only if no other session is connected to the database. A client without the privilege closes nothing.
 
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import type { ClientRequest } from '../requests/client-request.ts';

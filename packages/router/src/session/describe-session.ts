@@ -1,7 +1,7 @@
 // Describes a session for the list of clients. A request pays only for a few assignments to `SessionHistory`.
 
 import type { RouterClient } from '@understudy/core/activity';
-import type { StatementCacheEntry } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/sql';
 import type { AllComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';

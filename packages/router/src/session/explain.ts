@@ -12,7 +12,7 @@ import {
   type RouteReason,
   routeReason,
 } from '@understudy/core/routing';
-import type { ParsedQuery } from '@understudy/core/sql';
+import type { ParsedQuery } from '@understudy/sql';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { DatabaseCaches } from '../catalog/database-registry.ts';
 import { CHEAPER_ON_PRIMARY } from '../freshness/read-costs.ts';

@@ -5,7 +5,7 @@
 import { performance } from 'node:perf_hooks';
 import type { UnfinishedWork } from '@understudy/core/recovery';
 import { isKnownToWrite, routeReason } from '@understudy/core/routing';
-import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
+import { type SessionEffect, type SideEffectLevel } from '@understudy/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';

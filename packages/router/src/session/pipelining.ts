@@ -1,7 +1,7 @@
 // Decides when a session's pipeline must pause until its in-flight requests have completed, mainly after a SET or
 // RESET.
 
-import type { SessionEffect } from '@understudy/core/sql';
+import type { SessionEffect } from '@understudy/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { needsKnownSettings } from '../requests/parse-settings.ts';

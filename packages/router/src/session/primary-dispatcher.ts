@@ -9,7 +9,7 @@ import {
   type RouteReason,
   WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
-import { type SessionEffect } from '@understudy/core/sql';
+import { type SessionEffect } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';

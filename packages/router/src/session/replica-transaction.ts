@@ -12,7 +12,7 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
+import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { transactionLostError } from '../errors.ts';

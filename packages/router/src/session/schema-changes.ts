@@ -11,7 +11,7 @@ import {
   PendingDdl,
   type SchemaChange,
   type Statement,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type BackendConnection } from '../backend/connection.ts';
 import { DDL_QUIET_MS } from '../catalog/catalog-poller.ts';

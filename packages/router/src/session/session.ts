@@ -5,7 +5,7 @@ import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { describeRouteReason, MIN_UPLOAD_BYTES, recordDuration } from '@understudy/core/routing';
-import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/core/sql';
+import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';

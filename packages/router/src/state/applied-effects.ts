@@ -1,7 +1,7 @@
 // Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place
 // when one of the request's statements failed, and which of them are known exactly, without a query for the result.
 
-import { type SessionEffect } from '@understudy/core/sql';
+import { type SessionEffect } from '@understudy/sql';
 import { type TransactionStatus } from '@understudy/wire';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';

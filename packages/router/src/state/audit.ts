@@ -4,7 +4,7 @@
 // All names are schema-qualified, because the client's search path and role are in effect. The queries read the catalog
 // only through indexes, and call the functions behind PostgreSQL's views directly.
 
-import { isRoleSetting } from '@understudy/core/sql';
+import { isRoleSetting } from '@understudy/sql';
 import {
   decodeHexText,
   hexEncodeSqlExpression,

@@ -1,7 +1,7 @@
 // Describes a session and a request in the terms of `decideCheckout`.
 
 import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import { type ClientRequest, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';

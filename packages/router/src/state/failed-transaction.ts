@@ -7,7 +7,7 @@
 // A transaction that is on no server any more acts like a SERIALIZABLE one that is doomed (SXACT_FLAG_DOOMED in
 // predicate.c): whatever uses no data succeeds, so that a framework can unwind its nested transactions as usual.
 
-import type { Statement } from '@understudy/core/sql';
+import type { Statement } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, hasValidStatementNames } from '../requests/client-request.ts';
 

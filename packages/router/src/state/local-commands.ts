@@ -5,7 +5,7 @@
 // A request that would fail goes to a server, which reports PostgreSQL's own error. The exception is a simple Query in
 // a failed transaction.
 
-import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
+import type { Statement, StatementCacheEntry } from '@understudy/sql';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import { type ClientMessage, type ClientRequest, listMessageTypes } from '../requests/client-request.ts';
 import type { SessionState } from './session-state.ts';

@@ -10,7 +10,7 @@ import {
   type StatementCacheEntry,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { append, EMPTY_LIST } from '../backend/deque.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';

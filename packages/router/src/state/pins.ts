@@ -3,7 +3,7 @@
 // Where that leaves doubt, it runs an audit, which is a query for the session state that the backend holds.
 
 import type { BackendPinReason } from '@understudy/core/recovery';
-import type { SessionEffect } from '@understudy/core/sql';
+import type { SessionEffect } from '@understudy/sql';
 import { pinCreatedBy } from '../requests/description/statements.ts';
 
 /** The pins that an audit can detect. */

@@ -8,7 +8,7 @@ import {
   type SideEffectLevel,
   type SqlClassifier,
   type StatementCacheEntry,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { type ClientRequest, getSettingNames } from '../requests/client-request.ts';

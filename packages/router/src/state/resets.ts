@@ -4,7 +4,7 @@
 // The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET,
 // which the router cannot intercept, the client instead gets connections that log in with its startup settings.
 
-import type { SessionEffect, Statement } from '@understudy/core/sql';
+import type { SessionEffect, Statement } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { quoteAsciiLiteral, quoteSettingName, type SettingValueMap } from '../backend/settings-set.ts';
 import { type ClientRequest } from '../requests/client-request.ts';

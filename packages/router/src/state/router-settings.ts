@@ -15,7 +15,7 @@ import {
   type RouterSetting,
   type RouterVariableName,
   type TransactionRecoveryMode,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import type { LocalStatementResult } from '../requests/local-response.ts';
 
 /** A session's values of the `understudy.…` settings. */

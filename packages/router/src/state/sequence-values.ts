@@ -3,7 +3,7 @@
 // sequence would generate different IDs. The router therefore rewrites the INSERT to use the original values. As for
 // every replayed statement, the router then compares checksums to verify that the response is the same.
 
-import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
+import { rewriteInsertWithGeneratedValues } from '@understudy/sql';
 import { BackendMessageType, backend, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';

@@ -1,7 +1,7 @@
 // Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the
 // queries that read changed settings back.
 
-import { isRoleSetting, type RoutingSettingName, type SessionEffect } from '@understudy/core/sql';
+import { isRoleSetting, type RoutingSettingName, type SessionEffect } from '@understudy/sql';
 import type { Rows } from '../backend/pending-responses.ts';
 import {
   decodeHexText,

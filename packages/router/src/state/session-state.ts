@@ -26,7 +26,7 @@ import {
   type SideEffectLevel,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type RouterFailure, sessionStateLostError } from '../errors.ts';

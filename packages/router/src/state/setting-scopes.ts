@@ -1,7 +1,7 @@
 // Gives the router settings (`SET understudy.…`) the transactional behaviour of PostgreSQL's own settings. Backends
 // never see these settings, so the router applies the rules itself.
 
-import type { RouterSetting, SessionEffect, Statement } from '@understudy/core/sql';
+import type { RouterSetting, SessionEffect, Statement } from '@understudy/sql';
 import { applyRouterSetting, type RouterSettings } from './router-settings.ts';
 
 type Setting = Exclude<RouterSetting, { readonly name: 'token' }>;

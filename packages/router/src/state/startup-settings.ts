@@ -1,7 +1,7 @@
 // Extracts the settings from a client's startup message and divides them into two groups: settings that can be applied
 // to a shared backend with SET, and settings that must be passed when a backend starts.
 
-import { normalizeSettingName } from '@understudy/core/sql';
+import { normalizeSettingName } from '@understudy/sql';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { LoginProfile } from '../pool/login-profile.ts';
 

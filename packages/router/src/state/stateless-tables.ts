@@ -1,7 +1,7 @@
 // Remembers the temporary tables that the open transaction has created without any code that has side effects. The
 // catalog never lists a temporary table, so each use of one would otherwise need an audit of the whole session.
 
-import { mayChangeCatalog, type Statement } from '@understudy/core/sql';
+import { mayChangeCatalog, type Statement } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { InFlightRequest } from './in-flight-request.ts';
 

@@ -2,7 +2,7 @@
 // replaced.
 
 import type { CatalogFinding } from '@understudy/core/recovery';
-import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
+import type { SqlClassifier, StatementCacheEntry } from '@understudy/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 

@@ -1,6 +1,6 @@
 // Follows a session's open transaction through the requests that have completed on a backend.
 
-import { isChained, isEndOfTransaction } from '@understudy/core/sql';
+import { isChained, isEndOfTransaction } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, getHints } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';

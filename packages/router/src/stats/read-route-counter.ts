@@ -8,7 +8,7 @@ import {
   type RouteReasonCode,
   sortReadCounts,
 } from '@understudy/core/routing';
-import { findStatementEnds } from '@understudy/core/sql';
+import { findStatementEnds } from '@understudy/sql';
 import { formatStatementFingerprint } from './statement-sampler.ts';
 
 /** The recent counts cover up to this much more than `RECENT_READS_MS`. */

@@ -6,7 +6,7 @@ import {
   type RouteReason,
   type StatementSample,
 } from '@understudy/core/routing';
-import { replaceConstants } from '@understudy/core/sql';
+import { replaceConstants } from '@understudy/sql';
 
 /** Maximum number of statements in one sample. */
 export const MAX_SAMPLED_STATEMENTS = 40;

@@ -1,4 +1,4 @@
-import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlClassifier } from '@understudy/core/sql';
+import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlClassifier } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';

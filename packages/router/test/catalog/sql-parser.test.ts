@@ -1,4 +1,4 @@
-import { SqlClassifier } from '@understudy/core/sql';
+import { SqlClassifier } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { QueryTextCache } from '../../src/backend/query-text-cache.ts';

@@ -1,6 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
-import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/core/sql';
+import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/sql';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { buildTenantSql } from '../../../../test/support/large-catalog.ts';
@@ -13,7 +13,7 @@ import {
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
-import { PREFER_INDEXES_SQL, PREFER_SCANS_SQL } from '../../../core/src/sql/catalog/queries.ts';
+import { PREFER_INDEXES_SQL, PREFER_SCANS_SQL } from '../../../sql/src/catalog/queries.ts';
 import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
 import { buildResultTypeSql } from '../../src/catalog/result-type-check.ts';
 import { connectDirectly } from './support/statement-results.ts';

@@ -1,4 +1,4 @@
-import { MAX_RESETS } from '@understudy/core/sql';
+import { MAX_RESETS } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';

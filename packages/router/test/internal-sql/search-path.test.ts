@@ -19,7 +19,7 @@ const WITH_FIXED_PATH = [
   'server/',
   // pool/internal-connection.ts sets it.
   'core/src/activity/',
-  'core/src/sql/catalog/',
+  'sql/src/catalog/',
   'proxy/src/activity/',
   'proxy/src/admin/server-source.ts',
   'router/src/catalog/result-type-check.ts',
@@ -30,11 +30,7 @@ const WITH_FIXED_PATH = [
   'router/src/topology/replay-gate.ts',
 ];
 /** These files describe or recognize SQL, and send none. */
-const WITHOUT_QUERIES = [
-  'core/src/failover/',
-  'core/src/sql/statement/reasons.ts',
-  'router/src/state/local-commands.ts',
-];
+const WITHOUT_QUERIES = ['core/src/failover/', 'sql/src/statement/reasons.ts', 'router/src/state/local-commands.ts'];
 const opensConnectionWithoutPath = (text: string): boolean =>
   text.includes('keepsSessionDefaults: true') ||
   (/new pg\.(?:Client|Pool)\(|BackendConnection\.open\(/.test(text) && !/search_path(?:=|: ')pg_catalog/.test(text));

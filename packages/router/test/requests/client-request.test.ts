@@ -1,4 +1,4 @@
-import { EMPTY_CATALOG_LOOKUP, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/core/sql';
+import { EMPTY_CATALOG_LOOKUP, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/sql';
 import { describe, expect, it } from 'vitest';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import {

@@ -6,7 +6,7 @@ import type { ClusterEvent, ClusterState, MemberId, SettingChanges } from '@unde
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ServerStatistics } from '@understudy/postgres/instance';
-import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
+import type { EtcdNodeStatus } from '@understudy/store/etcd';
 import type {
   OperationResult,
   SettingsResponse,

@@ -13,8 +13,8 @@ import {
 } from '@understudy/os';
 import { chmod, mkdir, readdir, readFile } from '@understudy/os/fs';
 import type { UnsupportedSetting } from '@understudy/postgres/external';
+import { getTemporaryPath, writeFileDurably } from '@understudy/store';
 import * as z from 'zod';
-import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
 
 /** The content of the marker file, whose presence identifies a directory as Understudy's. */

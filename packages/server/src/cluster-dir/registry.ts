@@ -7,8 +7,8 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible, pollUntil } from '@understudy/os';
 import { mkdir, readdir, readFile, realpath, rm } from '@understudy/os/fs';
+import { writeFileDurably } from '@understudy/store';
 import * as z from 'zod';
-import { writeFileDurably } from '../store/durable-file.ts';
 import { type DirectoryLock, lockDirectory, readLockHolderPid } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 

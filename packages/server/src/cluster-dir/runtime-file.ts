@@ -4,7 +4,7 @@
 import { objectShape, parseJsonWithShape } from '@understudy/core/cluster';
 import { nullIfThrows } from '@understudy/os';
 import { existsSync, readFileSync, rmSync } from '@understudy/os/fs';
-import { writeFileDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '@understudy/store';
 
 /** The information that a CLI command needs to reach the running supervisor or member service. */
 export interface RuntimeFileContents {

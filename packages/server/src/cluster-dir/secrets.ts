@@ -5,8 +5,8 @@ import { type ClusterState, type Settings, UnderstudyError } from '@understudy/c
 import { errnoOf, explainDeniedAccess, isAccessible } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
+import { writeFileDurably } from '@understudy/store';
 import * as z from 'zod';
-import { writeFileDurably } from '../store/durable-file.ts';
 
 /**
  * The cluster's credentials, stored in one file with mode 0600. `superuser`, `replication` and `router` are the

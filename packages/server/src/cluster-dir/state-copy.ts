@@ -1,6 +1,7 @@
 // Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover`
 // restores the state from that copy. A proxy keeps a copy too, so that it can start while etcd is down.
 
+import { PromisedTermFile } from '@understudy/agent';
 import {
   type ClusterState,
   type MemberId,
@@ -15,10 +16,9 @@ import { buildTopology } from '@understudy/core/routing';
 import { parseClusterState, parseMemberReport } from '@understudy/core/schemas';
 import { writeFileAtomically } from '@understudy/os';
 import { readFileSync } from '@understudy/os/fs';
-import { PromisedTermFile } from '../agent/state/promise-file.ts';
+import type { EtcdStore } from '@understudy/store/etcd';
+import { CoalescingWriter } from '@understudy/store/etcd';
 import type { Logger } from '../log/log.ts';
-import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
 /**

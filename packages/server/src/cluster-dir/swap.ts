@@ -5,7 +5,7 @@ import { basename, join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 import { choosePostgresOsAccount, makePrivateDirectory, syncDirectory } from '@understudy/os';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from '@understudy/os/fs';
-import { writeFileDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '@understudy/store';
 import { ensureTraversableDirectory } from './directory.ts';
 import { transferWalLocations } from './other-disks.ts';
 import { type ClusterPaths, upgradePaths } from './paths.ts';

@@ -9,8 +9,8 @@ import { isAccessible } from '@understudy/os';
 import { chmod, mkdir, readFile } from '@understudy/os/fs';
 import { assertUsableCertificate, parseCertificates } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
+import { writeFileDurably } from '@understudy/store';
 import type { CertificateWithKey } from '../certificates/authority.ts';
-import { writeFileDurably } from '../store/durable-file.ts';
 
 const WILDCARD_ADDRESSES: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
 

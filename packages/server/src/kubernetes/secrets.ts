@@ -3,6 +3,7 @@
 
 import { X509Certificate } from 'node:crypto';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { deriveEtcdProxyPassword } from '@understudy/store/etcd';
 import { deriveStatusToken } from '../api/security.ts';
 import {
   type CertificateWithKey,
@@ -12,7 +13,6 @@ import {
   issueMachineCertificate,
 } from '../certificates/authority.ts';
 import { extractProxySecrets, generatePassword } from '../cluster-dir/secrets.ts';
-import { deriveEtcdProxyPassword } from '../store/etcd/roles.ts';
 import { callKubernetes } from './api.ts';
 
 const RENEW_BEFORE_MS = 180 * 86_400_000;

@@ -2,9 +2,9 @@
 
 import { isIP } from 'node:net';
 import type { Settings } from '@understudy/core/cluster';
+import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '@understudy/store/etcd';
 import { stringify } from 'yaml';
 import { formatHostPort } from '../cluster-dir/ports.ts';
-import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '../store/etcd/roles.ts';
 
 /** The files that only one of a machine's services may read. */
 export const SECRET_FILE_READERS = {

@@ -1,6 +1,6 @@
 // Decides how this machine's etcd node joins the etcd cluster. The functions here do no I/O.
 
-import type { EtcdMember } from '../store/etcd/nodes.ts';
+import type { EtcdMember } from '@understudy/store/etcd';
 
 /** This machine's etcd node, as described by its configuration file. */
 export interface LocalEtcdNode {

@@ -2,9 +2,8 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { readFileSync, writeFileSync } from '@understudy/os/fs';
+import { callEtcd, type EtcdCredentials, EtcdError, type EtcdMember, listEtcdMembers } from '@understudy/store/etcd';
 import { parseDocument } from 'yaml';
-import { type EtcdCredentials, EtcdError } from '../store/etcd/gateway.ts';
-import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNodeConfig, MachineConfig } from './files.ts';
 

@@ -2,7 +2,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { rmSync } from '@understudy/os/fs';
-import { listEtcdMembers } from '../store/etcd/nodes.ts';
+import { listEtcdMembers } from '@understudy/store/etcd';
 import { removeEtcdNode } from './etcd-nodes.ts';
 import type { MachineConfig, MachineSetupStep } from './files.ts';
 import { disableAndStopUnits, findRunningOrEnabledUnits, hasSystemd } from './systemd.ts';

@@ -5,6 +5,7 @@ import { createHash } from 'node:crypto';
 import { join } from 'node:path';
 import { objectShape, parseJsonWithShape, UnderstudyError } from '@understudy/core/cluster';
 import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from '@understudy/os/fs';
+import { deriveEtcdProxyPassword } from '@understudy/store/etcd';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
@@ -12,7 +13,6 @@ import {
   issueMachineCertificate,
 } from '../certificates/authority.ts';
 import { createSecrets, extractProxySecrets, generatePassword, rotateSecrets } from '../cluster-dir/secrets.ts';
-import { deriveEtcdProxyPassword } from '../store/etcd/roles.ts';
 import {
   type ClusterLayout,
   generateConfigFiles,

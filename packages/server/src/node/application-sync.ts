@@ -5,10 +5,10 @@ import { backoffMs, type UnsavedEvent } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
 import { type Endpoint, queryOnce, withConnection } from '@understudy/postgres/client';
 import { createScramVerifier, passwordMatchesVerifier } from '@understudy/postgres/instance';
+import type { StoreWithCurrentState } from '@understudy/store';
 import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
 import type { ApplicationSettings } from '../settings/service.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 
 /** The first interval applies while this member may not act, and costs no I/O. */

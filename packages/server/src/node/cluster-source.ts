@@ -3,6 +3,7 @@
 import { FEATURES, requireFeatures } from '@understudy/core/cluster';
 import { parseAddress } from '@understudy/core/routing';
 import { ensureIgnoredByGit, sleep } from '@understudy/os';
+import { EtcdStore } from '@understudy/store/etcd';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
@@ -12,7 +13,6 @@ import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../pro
 import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { withClusterTimings } from '../settings/policy.ts';
 import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
-import { EtcdStore } from '../store/etcd/store.ts';
 import { findReachableHost } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
 import { buildClusterAccess } from './proxy-options.ts';

@@ -3,11 +3,11 @@
 
 import { errnoOf, findProcess, trySignal } from '@understudy/os';
 import { readFile, readFileSync, watch } from '@understudy/os/fs';
+import { CoalescingWriter } from '@understudy/store/etcd';
 import type { StatusDocument } from '../api/types.ts';
 import { readLockHolderPid } from '../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { flushLogs } from '../log/background-writer.ts';
-import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 
 /** The file system's notifications are faster, but they are not available everywhere. */
 const POLL_INTERVAL_MS = 5000;

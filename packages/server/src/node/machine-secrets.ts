@@ -1,6 +1,7 @@
 // Tracks the secrets of a running member or proxy during secret rotation. Each rotation adds a generation (a new set of
 // passwords and a new API token) to the secrets file.
 
+import type { EtcdStore } from '@understudy/store/etcd';
 import {
   type ClusterSecrets,
   type ProxySecrets,
@@ -9,7 +10,6 @@ import {
 } from '../cluster-dir/secrets.ts';
 import { watchFiles } from '../cluster-dir/watch-files.ts';
 import type { Logger } from '../log/log.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 
 const POLL_INTERVAL_MS = 2000;
 

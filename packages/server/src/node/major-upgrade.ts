@@ -26,6 +26,7 @@ import { analyzeUpgradedData, convertDataDirectory } from '@understudy/postgres/
 import { readUndumpedState } from '@understudy/postgres/external';
 import { readControlFile } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
+import type { StoreWithCurrentState } from '@understudy/store';
 import type { StatusDocument } from '../api/types.ts';
 import { type ClusterPaths, memberDirectory, upgradePaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
@@ -57,7 +58,6 @@ import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares, spawnSpares } from './processes/spawn-program.ts';
 

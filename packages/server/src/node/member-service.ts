@@ -2,6 +2,7 @@
 // events and router reports with the other machines, rotates secrets, and switches over before a stop.
 
 import { isDeepStrictEqual } from 'node:util';
+import type { AgentOptions } from '@understudy/agent';
 import {
   deriveStateChangeEvents,
   EXIT_CODES,
@@ -12,7 +13,8 @@ import {
 import { findOperationRequiringDrain } from '@understudy/core/routing';
 import { sleep } from '@understudy/os';
 import { deriveAgentLogin } from '@understudy/postgres/client';
-import type { AgentOptions } from '../agent/messages.ts';
+import type { EtcdStore } from '@understudy/store/etcd';
+import { fetchEtcdNodeStatus } from '@understudy/store/etcd';
 import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
@@ -30,8 +32,6 @@ import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
-import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import { listRemoteRouters } from './activity-sources.ts';
 import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';

@@ -4,8 +4,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import { updateProxyRoster } from '@understudy/core/cluster';
 import { monotonicMs, sleep } from '@understudy/os';
+import type { EtcdStore } from '@understudy/store/etcd';
 import type { ClusterParts } from '../status/status-inputs.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import type { RouterRegistry } from './router-registry.ts';
 
 const ROSTER_INTERVAL_MS = 1000;

@@ -5,8 +5,8 @@ import { isDeepStrictEqual } from 'node:util';
 import { isMemberId, type Software, type SoftwareList } from '@understudy/core/cluster';
 import { formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { PeerAddress } from '@understudy/proxy/options';
+import type { TopicMessage } from '@understudy/store/etcd';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
-import type { TopicMessage } from '../store/etcd/key-cache.ts';
 import { type CheckedRouterReport, parseRouterHeartbeat, parseRouterReport } from './proxy-messages.ts';
 
 /** The notice topic under which routers publish their reports. */

@@ -7,6 +7,7 @@ import { type ClusterState, type Settings, type UnsavedEvent, withSettings } fro
 import { getDefaultConnectionLimit } from '@understudy/core/routing';
 import { SerialQueue } from '@understudy/os';
 import { type ProxyOptions, resolveWorkerCount } from '@understudy/proxy/options';
+import type { StoreWithCurrentState } from '@understudy/store';
 import type { ProcessSettings } from '../api/types.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import {
@@ -18,7 +19,6 @@ import {
 import type { SourcedSettings } from '../settings/load.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { withSharedSettings } from '../settings/shared.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { ProxyProcess, type ProxyProcessOptions } from './processes/proxy-process.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';

@@ -5,6 +5,7 @@ import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, isAccessible } from '@understudy/os';
 import { rm, stat } from '@understudy/os/fs';
+import type { EtcdStore } from '@understudy/store/etcd';
 import {
   ensureTraversableDirectory,
   inspectClusterDirectory,
@@ -28,7 +29,6 @@ import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
 import { keepCertificateRenewed } from './certificate-renewal.ts';
 import { resolveListenAddress } from './listen-address.ts';

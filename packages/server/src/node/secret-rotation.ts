@@ -5,8 +5,8 @@
 
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
+import type { EtcdStore } from '@understudy/store/etcd';
 import * as z from 'zod';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import type { RouterRegistry } from './router-registry.ts';

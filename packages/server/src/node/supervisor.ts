@@ -2,6 +2,7 @@
 // processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
 import { X509Certificate } from 'node:crypto';
+import type { AgentOptions } from '@understudy/agent';
 import {
   type ClusterState,
   groupByVersion,
@@ -20,7 +21,7 @@ import { memberPaths } from '@understudy/postgres/formats';
 import { type PostgresProvider } from '@understudy/postgres/install';
 import { killLeftoverServer } from '@understudy/postgres/instance';
 import type { ActivitySources } from '@understudy/proxy/activity';
-import type { AgentOptions } from '../agent/messages.ts';
+import { CoalescingWriter } from '@understudy/store/etcd';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
@@ -45,7 +46,6 @@ import { ClusterView } from '../status/cluster-view.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import type { ClusterParts, StoreContact } from '../status/status-inputs.ts';
-import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import { toRouterSource } from './activity-sources.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';

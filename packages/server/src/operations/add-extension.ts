@@ -1,18 +1,15 @@
 // Implements `understudy extension add`. Each step is skipped if it is done, so the command can be repeated.
 
 import {
-  findCondaPackage,
   getInternalSessionSettings,
-  guessDebianPackage,
-  needsPreload,
   PostgresError,
   type PostgresSettings,
   UnderstudyError,
-  withPreloadedLibrary,
 } from '@understudy/core/cluster';
 import { listPreloadedLibraries } from '@understudy/core/import';
 import { type Connection, type Endpoint, getFirstRow, queryOnce, withConnection } from '@understudy/postgres/client';
 import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
+import { findCondaPackage, guessDebianPackage, needsPreload, withPreloadedLibrary } from '@understudy/sql';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';

@@ -1,10 +1,9 @@
 // Reads the archive before `--accept-data-loss` gives up writes.
 
 import { setTimeout } from 'node:timers/promises';
+import { Archive, openArchiveStorage } from '@understudy/archive';
 import { type ClusterState, maxLsn, UnderstudyError, type WalPosition } from '@understudy/core/cluster';
 import { findArchivedLoss, listForcedCandidates, type OperationRequest } from '@understudy/core/failover';
-import { Archive } from '../archive/archive.ts';
-import { openArchiveStorage } from '../archive/storage/open.ts';
 import type { OperationContext } from './context.ts';
 
 const READ_TIMEOUT_MS = 10_000;

@@ -9,11 +9,11 @@ import {
   type OperationPlan,
   type OperationRequest,
 } from '@understudy/core/failover';
+import type { StoreWithCurrentState } from '@understudy/store';
+import { EtcdError } from '@understudy/store/etcd';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
-import { EtcdError } from '../store/etcd/gateway.ts';
 
 /** The maximum number of attempts at a state update when its compare-and-swap keeps conflicting with other writers. */
 export const MAX_STATE_UPDATE_ATTEMPTS = 20;

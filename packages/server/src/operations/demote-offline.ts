@@ -4,13 +4,13 @@ import { formatSourceHosts, standbyClusterSlotName, UnderstudyError } from '@und
 import { createDemotedClusterState, describeDemotion, requireDemotable } from '@understudy/core/failover';
 import { readLastCheckpointPosition } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
+import { EmbeddedStore } from '@understudy/store';
 import { inspectClusterDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { checkSourceCluster } from '../provision/standby-source.ts';
 import { EventLog } from '../status/event-log.ts';
-import { EmbeddedStore } from '../store/embedded.ts';
 import { checkDemotion } from './standby-operations.ts';
 
 /**

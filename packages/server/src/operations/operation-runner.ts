@@ -3,6 +3,7 @@
 // machines) use this implementation.
 
 import { setTimeout } from 'node:timers/promises';
+import { MAX_VERSION_REPORT_DELAY_MS } from '@understudy/agent';
 import {
   type ClusterEvent,
   type ClusterState,
@@ -26,7 +27,6 @@ import type { TlsFilePaths } from '@understudy/postgres/client';
 import { validateSettings } from '@understudy/postgres/config';
 import { listSwitchoverWarnings } from '@understudy/postgres/instance';
 import { ActivityService, type ActivitySources } from '@understudy/proxy/activity';
-import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/settings-monitor.ts';
 import type {
   ClusterFacade,
   ClusterResourceUsage,

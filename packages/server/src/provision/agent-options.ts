@@ -1,8 +1,8 @@
 // Builds the options of the agent process of a member.
 
+import type { AgentOptions } from '@understudy/agent';
 import type { Credentials } from '@understudy/postgres/client';
 import type { PostgresProvider } from '@understudy/postgres/install';
-import type { AgentOptions } from '../agent/messages.ts';
 import { type ClusterPaths, copiedBinariesDirectory, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { ServiceSettings } from '../settings/service.ts';

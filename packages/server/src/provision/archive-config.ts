@@ -3,6 +3,8 @@
 
 import { randomUUID } from 'node:crypto';
 import { join, resolve } from 'node:path';
+import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '@understudy/archive';
+import { Archive, openArchiveStorage } from '@understudy/archive';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
@@ -17,9 +19,6 @@ import {
 } from '@understudy/core/cluster';
 import type { TlsFilePaths } from '@understudy/postgres/client';
 import type { PostgresProvider } from '@understudy/postgres/install';
-import { Archive } from '../archive/archive.ts';
-import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '../archive/messages.ts';
-import { openArchiveStorage } from '../archive/storage/open.ts';
 import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 

@@ -1,12 +1,12 @@
 // Refuses to start a cluster's members with binaries that lack earlier fixes.
 
+import { readLastRunVersion } from '@understudy/agent';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
 import { memberPaths } from '@understudy/postgres/formats';
 import { toServerVersionNum } from '@understudy/postgres/install';
 import { findPostmaster } from '@understudy/postgres/instance';
-import { readLastRunVersion } from '../agent/state/installed-binaries.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { PostgresInstallation } from './binaries.ts';
 

@@ -2,6 +2,9 @@
 // cluster state (optionally after restoring data from an archive) or waits.
 
 import { randomUUID } from 'node:crypto';
+import type { AgentOptions } from '@understudy/agent';
+import { prepareServerSpec } from '@understudy/agent';
+import { estimateRestoreBytes } from '@understudy/archive';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import type { InstallationNeeds } from '@understudy/core/import';
 import { isConnectionUrl } from '@understudy/core/routing';
@@ -10,9 +13,8 @@ import type { ServerSpec } from '@understudy/postgres/config';
 import { probeInstallation } from '@understudy/postgres/external';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
-import type { AgentOptions } from '../agent/messages.ts';
-import { prepareServerSpec } from '../agent/server-spec.ts';
-import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { writeFileDurably } from '@understudy/store';
+import { announceWaitingMember, createQuestionResponder } from '@understudy/store/etcd';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import { createInitialState, durabilityFromSettings } from '../cluster-dir/members.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
@@ -21,8 +23,6 @@ import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { writeFileDurably } from '../store/durable-file.ts';
-import { announceWaitingMember, createQuestionResponder } from '../store/etcd/waiting-members.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { findResumableCopy } from './import-cleanup.ts';

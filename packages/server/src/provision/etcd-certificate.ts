@@ -1,9 +1,8 @@
 // Keeps the TLS certificates of the etcd connection up to date with their files.
 
+import type { EtcdStore, EtcdStoreOptions, EtcdTls } from '@understudy/store/etcd';
 import { watchFiles } from '../cluster-dir/watch-files.ts';
 import { readEtcdTlsFiles, type ServiceSettings } from '../settings/service.ts';
-import type { EtcdTls } from '../store/etcd/gateway.ts';
-import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 

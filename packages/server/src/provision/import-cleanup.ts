@@ -7,8 +7,8 @@ import type { Endpoint } from '@understudy/postgres/client';
 import { dropImportSlots, readResumableSystemId } from '@understudy/postgres/external';
 import { memberPaths } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
+import { writeFileDurably } from '@understudy/store';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { writeFileDurably } from '../store/durable-file.ts';
 
 interface SlotRecord {
   readonly source: Endpoint;

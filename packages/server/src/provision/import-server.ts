@@ -23,6 +23,7 @@ import {
   SubscriptionHandover,
 } from '@understudy/postgres/external';
 import { readControlFile } from '@understudy/postgres/formats';
+import { writeFileDurably } from '@understudy/store';
 import {
   type ImportCutoverRequest,
   readImportCutoverRequest,
@@ -37,7 +38,6 @@ import {
 } from '../cluster-dir/import-status.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
-import { writeFileDurably } from '../store/durable-file.ts';
 import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';

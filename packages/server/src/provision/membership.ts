@@ -16,12 +16,12 @@ import {
   type PersistedMemberState,
 } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
+import type { EtcdStore } from '@understudy/store/etcd';
+import { EtcdError } from '@understudy/store/etcd';
 import { createMemberSpec } from '../cluster-dir/members.ts';
 import { listNamedPolicy, mayMoveArchive, type NamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { configureDurability } from '../settings/shared.ts';
-import { EtcdError } from '../store/etcd/gateway.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
 import { resolveArchiveSpec } from './archive-config.ts';
 
 const RETRY_MS = 200;

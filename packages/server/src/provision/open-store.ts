@@ -2,9 +2,8 @@
 
 import type { ClusterState } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
+import { EtcdError, EtcdStore, type EtcdStoreOptions } from '@understudy/store/etcd';
 import type { ServiceSettings } from '../settings/service.ts';
-import { EtcdError } from '../store/etcd/gateway.ts';
-import { EtcdStore, type EtcdStoreOptions } from '../store/etcd/store.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 
 const RETRY_MS = 500;

@@ -3,6 +3,17 @@
 
 import { dirname } from 'node:path';
 import {
+  Archive,
+  ArchiveError,
+  estimateRestoreBytes,
+  formatWalGapError,
+  openArchiveStorage,
+  type RecoveryStopPoint,
+  type RestorePurpose,
+  restoreToPointInTime,
+  TURNED_OFF_NOTES,
+} from '@understudy/archive';
+import {
   formatRecoveryTargetTime,
   type RecoveryPlan,
   type RecoveryPlanError,
@@ -16,12 +27,6 @@ import type { TransactionRecord } from '@understudy/core/wal';
 import { sleep } from '@understudy/os';
 import type { Endpoint } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
-import { Archive } from '../archive/archive.ts';
-import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
-import { estimateRestoreBytes, formatWalGapError } from '../archive/recovery-plan.ts';
-import { type RestorePurpose, TURNED_OFF_NOTES } from '../archive/restored-data.ts';
-import { openArchiveStorage } from '../archive/storage/open.ts';
-import { ArchiveError } from '../archive/storage/storage.ts';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';

@@ -2,6 +2,8 @@
 // lock, cleans up after crashes, and creates or loads the state and the secrets.
 
 import { join } from 'node:path';
+import type { RecoveryStopPoint } from '@understudy/archive';
+import { estimateRestoreBytes } from '@understudy/archive';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
@@ -11,8 +13,7 @@ import { findUnsupportedSettings, type UnsupportedSetting } from '@understudy/po
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
-import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
-import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { EmbeddedStore, writeFileDurably } from '@understudy/store';
 import {
   ensureTraversableDirectory,
   hasClusterData,
@@ -40,8 +41,6 @@ import {
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { configureDurability } from '../settings/shared.ts';
-import { writeFileDurably } from '../store/durable-file.ts';
-import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import {
   describeBinariesForMarker,

@@ -5,12 +5,11 @@
 // removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first,
 // and the restored catalog shows whether the files belonged to the table.
 
+import { findTableDropsNewestFirst, queryRestoredData } from '@understudy/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
 import { superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
-import { queryRestoredData } from '../archive/restored-data.ts';
-import { findTableDropsNewestFirst } from '../archive/wal-scan.ts';
 import {
   planRestore,
   primaryOrFirstMember,

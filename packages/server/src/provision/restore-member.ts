@@ -7,10 +7,9 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { beginRestoredTerm, requireRestorableByMember } from '@understudy/core/failover';
 import { syncDirectory } from '@understudy/os';
 import { readdirSync, rename, rm } from '@understudy/os/fs';
+import { EtcdError, EtcdStore } from '@understudy/store/etcd';
 import { memberDirectory } from '../cluster-dir/paths.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { EtcdError } from '../store/etcd/gateway.ts';
-import { EtcdStore } from '../store/etcd/store.ts';
 import { restorePaths } from './member-data.ts';
 import type { RestorePlan, StagedRestore } from './restore.ts';
 

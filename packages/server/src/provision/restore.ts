@@ -6,6 +6,14 @@
 // used. On several machines, restore-member.ts takes the place of that last step.
 
 import { join } from 'node:path';
+import type { RecoveryStopPoint } from '@understudy/archive';
+import {
+  Archive,
+  assertIsArchiveWriter,
+  claimArchive,
+  estimateRestoreBytes,
+  openArchiveStorage,
+} from '@understudy/archive';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { resetStateForRestore } from '@understudy/core/failover';
@@ -14,11 +22,7 @@ import { copyFileSync, existsSync, readdirSync, rm } from '@understudy/os/fs';
 import { copySettingsFiles, DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
-import { Archive } from '../archive/archive.ts';
-import { assertIsArchiveWriter, claimArchive } from '../archive/continuity.ts';
-import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
-import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
-import { openArchiveStorage } from '../archive/storage/open.ts';
+import { EmbeddedStore } from '@understudy/store';
 import {
   ensureTraversableDirectory,
   inspectClusterDirectory,
@@ -32,7 +36,6 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import { beginDataSwap, commitDataSwap, finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
-import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
 import {
   describeRecoveryTarget,

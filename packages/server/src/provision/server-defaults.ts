@@ -1,9 +1,9 @@
 // Derives the settings of a member's server that depend on its machine.
 
 import { totalmem } from 'node:os';
+import type { AgentOptions } from '@understudy/agent';
 import { computeMemoryShare, type MemoryFacts, type Settings } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
-import type { AgentOptions } from '../agent/messages.ts';
 
 export function readMemoryFacts({ memory, host }: Settings, membersOnMachine: number): MemoryFacts {
   // Without a limit, Node.js gives 0, undefined or a huge number, depending on its version and the cgroup's.

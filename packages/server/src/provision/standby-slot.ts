@@ -10,10 +10,10 @@ import { withConnection } from '@understudy/postgres/client';
 import { REPLICATION_ROLE, readPassfile } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import { dropSlotOnSourceServer, preferSuperuser } from '@understudy/postgres/instance';
+import { readStateFile } from '@understudy/store';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
-import { readStateFile } from '../store/embedded.ts';
 
 const TIMEOUT_MS = 5000;
 

@@ -1,8 +1,7 @@
 // Entry point of the proxy process. With one worker, the main thread serves the clients. With several, the main thread
 // starts and coordinates the worker threads. The process exits when its supervisor exits.
 
-import { openChannel } from '../store/link.ts';
-import { createLinkToParent } from '../store/process-link.ts';
+import { createLinkToParent, openChannel } from '@understudy/store';
 import type { MessageToProxy } from './messages.ts';
 import { startWorkers } from './workers/start.ts';
 

@@ -7,10 +7,9 @@ import { didYouMean, getSetting, type Settings, UnderstudyError, withSettings } 
 import { parseSettings } from '@understudy/core/schemas';
 import { assertUsableCertificate, type TlsFilePaths } from '@understudy/postgres/client';
 import { parseAccessRules } from '@understudy/postgres/config';
+import type { EtcdStoreOptions, EtcdTls } from '@understudy/store/etcd';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
 import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
-import type { EtcdTls } from '../store/etcd/gateway.ts';
-import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
 import { listFileEntries, resolveFilePaths } from './file-entries.ts';

@@ -10,8 +10,8 @@ import {
   type UnusedReplicasWarning,
 } from '@understudy/core/routing';
 import { isPidInUse, isProcessSuspended, monotonicMs } from '@understudy/os';
+import type { StoreWithCurrentState } from '@understudy/store';
 import type { StatusDocument } from '../api/types.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { recordLagSample } from './standby-status.ts';
 import { buildStatusDocument, unreachableAfterMs } from './status.ts';
 import type { ReportWithAge, StatusInputs } from './status-inputs.ts';

@@ -10,8 +10,8 @@ import {
 } from '@understudy/core/cluster';
 import { nullIfThrows } from '@understudy/os';
 import { readFileSync } from '@understudy/os/fs';
+import { notifyListeners } from '@understudy/store';
 import { type BackgroundWriter, openLogFile, rotatedLogPath } from '../log/background-writer.ts';
-import { notifyListeners } from '../store/listeners.ts';
 
 /** The number of events kept in memory for `understudy events` and for clients that resume a stream. */
 const MAX_EVENTS_IN_MEMORY = 2000;

@@ -7,8 +7,8 @@ import type { MemberId } from '@understudy/core/cluster';
 import { readFile, statfs } from '@understudy/os/fs';
 import type { Endpoint } from '@understudy/postgres/client';
 import { readServerStatistics, type ServerStatistics } from '@understudy/postgres/instance';
+import type { EtcdNodeStatus } from '@understudy/store/etcd';
 import type { CertificateExpiry, ClusterResourceUsage } from '../api/facade.ts';
-import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 
 /** Requests within this time share one measurement, because computing the size of a database reads from disk. */
 const CACHE_TTL_MS = 10_000;

@@ -11,8 +11,8 @@ import {
 } from '@understudy/core/cluster';
 import type { OperationInputs } from '@understudy/core/failover';
 import type { LagTracker, Topology } from '@understudy/core/routing';
+import type { EtcdProblem } from '@understudy/store/etcd';
 import type { RouterStatus, StatusDocument } from '../api/types.ts';
-import type { EtcdProblem } from '../store/etcd/condition.ts';
 
 /** A member's report with the time since it arrived. */
 export interface ReportWithAge {

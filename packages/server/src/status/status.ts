@@ -41,8 +41,8 @@ import {
   toMajorVersion,
 } from '@understudy/core/failover';
 import { describeFullRouter, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
+import type { EtcdProblem } from '@understudy/store/etcd';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
-import type { EtcdProblem } from '../store/etcd/condition.ts';
 import { describeSilentPrimary } from './silent-primary.ts';
 import { buildStandbyStatus, computeStandbyHealth, findSourceLsnForLag } from './standby-status.ts';
 import {

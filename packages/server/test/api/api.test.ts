@@ -2,11 +2,11 @@ import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
 import { createHistogram, type RouterTraffic, recordDuration, summarizeReads } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
 import * as z from 'zod';
+import { threeMembers } from '../../../store/test/fixture.ts';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
 import responseSchemas from '../../src/api/response-schemas.json' with { type: 'json' };
 import type { OperationPlanResponse } from '../../src/api/types.ts';
-import { threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
 

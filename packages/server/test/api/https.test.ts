@@ -5,13 +5,13 @@ import { join } from 'node:path';
 import { connect } from 'node:tls';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { HttpsApiFixture } from '../../../../test/support/https-api.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { createCertificateAuthority } from '../../src/certificates/authority.ts';
 import { createFetchWithCa } from '../../src/cli/client/https-fetch.ts';
 import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { loadApiTls, watchApiCertificate } from '../../src/node/api-certificate.ts';
-import { testDirectory } from '../store/fixture.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
 let api: HttpsApiFixture;

@@ -2,9 +2,9 @@ import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { ensureIgnoredByGit } from '@understudy/os';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { removeClusterFiles } from '../../src/cli/commands/destroy.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 test("destroy removes all that Understudy has written, and nothing of the user's", async () => {
   const root = testDirectory();

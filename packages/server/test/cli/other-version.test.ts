@@ -3,10 +3,10 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { ApiClient } from '../../src/cli/client/api-client.ts';
 import { readRuntimeFile } from '../../src/cluster-dir/runtime-file.ts';
 import { readSavedClusterLayout } from '../../src/machine/prepare-machines.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 async function answering(body: unknown, status = 200): Promise<ApiClient> {
   const text = typeof body === 'string' ? body : JSON.stringify(body);

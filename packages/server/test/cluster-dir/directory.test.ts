@@ -1,6 +1,7 @@
 import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import {
   ensureTraversableDirectory,
   hasMemberDataDirectory,
@@ -11,7 +12,6 @@ import {
   writeDirectoryMarker,
 } from '../../src/cluster-dir/directory.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 const MARKER: MarkerFileContent = {
   schema: 1,

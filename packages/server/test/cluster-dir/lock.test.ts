@@ -5,8 +5,8 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import { has } from '../../../../test/support/requirements.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { findLockHolderPid, isProcessAlive, lockDirectory, signalLockHolder } from '../../src/cluster-dir/lock.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 /** Returns an unused PID: that of a child that has exited and was reaped. */
 async function deadPid(): Promise<number> {

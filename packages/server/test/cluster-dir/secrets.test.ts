@@ -1,6 +1,7 @@
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import {
   createSecrets,
   readSecretGenerations,
@@ -8,7 +9,6 @@ import {
   rotateSecrets,
   selectActiveSecrets,
 } from '../../src/cluster-dir/secrets.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 test('secrets are read back, readable by their owner only, whatever the umask is', async () => {
   const umask = process.umask(0);

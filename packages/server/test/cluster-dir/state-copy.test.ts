@@ -2,10 +2,10 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test, vi } from 'vitest';
+import { EmbeddedStore } from '../../../store/src/embedded.ts';
+import { threeMembers } from '../../../store/test/fixture.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState, readStateCopy } from '../../src/cluster-dir/state-copy.ts';
-import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { threeMembers } from '../store/fixture.ts';
 
 test('the copy of the state keeps its revision, which does not become a part of the state', async () => {
   const paths = clusterPaths(mkdtempSync(join(tmpdir(), 'understudy-copy-')));

@@ -1,9 +1,9 @@
 import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../../src/cluster-dir/swap.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 /** Creates a cluster with members n1 and n2, and staged restore data. */
 function clusterWithEarlierData(): ClusterPaths {

@@ -2,10 +2,10 @@ import { expect, onTestFinished, test } from 'vitest';
 import { EtcdCluster } from '../../../../test/support/etcd-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
+import { EtcdStore } from '../../../store/src/etcd/store.ts';
+import { threeMembers } from '../../../store/test/fixture.ts';
 import { PartsMonitor } from '../../src/node/parts-monitor.ts';
 import { HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from '../../src/node/router-registry.ts';
-import { EtcdStore } from '../../src/store/etcd/store.ts';
-import { threeMembers } from '../store/fixture.ts';
 
 const status = { clients: 0, reads: {}, writes: 0, held: 0 };
 

@@ -3,8 +3,8 @@ import { closeSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { SerialQueue } from '@understudy/os';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { BackgroundWriter } from '../../src/log/background-writer.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 test('text that waits for the disk is limited, and the log says what was dropped', async () => {
   const queue = new SerialQueue();

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
+import type { EtcdMember } from '../../../store/src/etcd/nodes.ts';
 import { formatInitialCluster, type LocalEtcdNode, planEtcdJoin } from '../../src/machine/etcd-join-plan.ts';
-import type { EtcdMember } from '../../src/store/etcd/nodes.ts';
 
 const peer = (n: number): string => `https://10.0.0.${n}:2380`;
 const node = (n: number, change: Partial<EtcdMember> = {}): EtcdMember => ({

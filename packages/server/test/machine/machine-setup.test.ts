@@ -4,10 +4,10 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { restrictPermissions } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { grantTraverseAccess } from '../../src/cluster-dir/directory-access.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
 import { resolveListenAddress } from '../../src/node/listen-address.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 /** An account that is neither root nor the user who runs the tests. */
 const POSTGRES = { name: 'postgres', uid: 65_533, gid: 65_533 };

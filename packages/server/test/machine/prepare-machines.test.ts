@@ -4,11 +4,11 @@ import { isIP } from 'node:net';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { readProxySecretGenerations, readSecretGenerations, readSecrets } from '../../src/cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../src/machine/config-files.ts';
 import { generateMachineDirectories } from '../../src/machine/prepare-machines.ts';
 import { loadServiceSettings } from '../../src/settings/service.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 const LAYOUT: ClusterLayout = {
   cluster: 'main',

@@ -9,6 +9,7 @@ import {
 } from '@understudy/postgres/client';
 import { expect, test } from 'vitest';
 import { loadTlsOptions } from '../../../postgres/src/client/tls-options.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import {
   createCertificateAuthority,
   getSubjectAltNames,
@@ -16,7 +17,6 @@ import {
 } from '../../src/certificates/authority.ts';
 import { renewCertificateIfDue } from '../../src/node/certificate-renewal.ts';
 import { readTlsFiles } from '../../src/settings/service.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 const onDay = (day: number): number => Date.now() + day * 86_400_000;
 

@@ -1,7 +1,7 @@
 import type { MemberReport } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
+import { makeReport } from '../../../store/test/fixture.ts';
 import { ProgressReporter } from '../../src/node/progress-reporter.ts';
-import { makeReport } from '../store/fixture.ts';
 
 const absent = { kind: 'absent' } as const;
 const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;

@@ -21,13 +21,13 @@ import {
   streaming,
 } from '../../../core/test/failover/view-builder.ts';
 import { SeededRandom } from '../../../core/test/sim/random.ts';
+import { EmbeddedStore } from '../../../store/src/embedded.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { createApi } from '../../src/api/create.ts';
 import type { ErrorResponse, OperationPlanResponse } from '../../src/api/types.ts';
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { ClusterView } from '../../src/status/cluster-view.ts';
 import { EventLog } from '../../src/status/event-log.ts';
-import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { testDirectory } from '../store/fixture.ts';
 import { status } from '../support/status.ts';
 
 interface Cluster {

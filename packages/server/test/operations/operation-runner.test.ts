@@ -6,11 +6,11 @@ import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
 import { until } from '../../../../test/support/wait.ts';
 import { DEFAULT_RULE, healthyReports } from '../../../core/test/failover/view-builder.ts';
+import { EmbeddedStore } from '../../../store/src/embedded.ts';
+import { testDirectory, threeMembers } from '../../../store/test/fixture.ts';
 import { OperationContext } from '../../src/operations/context.ts';
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { EventLog } from '../../src/status/event-log.ts';
-import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { testDirectory, threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 
 const RULE = DEFAULT_RULE;

@@ -4,11 +4,11 @@ import { fileURLToPath } from 'node:url';
 import { describe, expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { listProjectFiles } from '../../../../scripts/project-files.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { createProgram } from '../../src/cli/program/program.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
 import { loadServiceSettings } from '../../src/settings/service.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 const PACKAGING = fileURLToPath(new URL('../../../../packaging/', import.meta.url));
 const read = (file: string): string => readFileSync(join(PACKAGING, file), 'utf8');

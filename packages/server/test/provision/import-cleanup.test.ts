@@ -1,9 +1,9 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { releaseImportSlots } from '../../src/provision/import-cleanup.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 test.each([undefined, null, ['copy']])('a record with the pattern %j drops no slot on the source', async pattern => {
   const paths = clusterPaths(testDirectory());

@@ -3,11 +3,11 @@ import { join } from 'node:path';
 import { describeOutdatedMinor, hasDefect, KNOWN_DEFECTS } from '@understudy/postgres/install';
 import { expect, test } from 'vitest';
 import { PACKAGE_VERSIONS } from '../../../postgres/src/install/npm-binaries.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { inspectLocalCluster } from '../../src/cli/client/target.ts';
 import { checkPostgresBinaries } from '../../src/cli/doctor/postgresql.ts';
 import { findOrInstallPostgres } from '../../src/provision/binaries.ts';
 import { loadSettings } from '../../src/settings/load.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 test.each([
   ['18.7', ''],

@@ -3,8 +3,8 @@
 import type { ReplicaServerReport, SourceClusterReport, Store, StoreListener } from '@understudy/core/cluster';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
+import { makeReport, threeMembers } from '../../../store/test/fixture.ts';
 import { StoreTopologySource } from '../../src/proxy/topology/store-topology.ts';
-import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const ADDRESS = { host: 'a.test', port: 5432 };
 const OWN = { timeline: 1, lsn: 1000n, history: [] };

@@ -1,9 +1,9 @@
 import type { ClusterState, MemberReport, Store, StoreListener } from '@understudy/core/cluster';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
+import { makeReport, threeMembers } from '../../../store/test/fixture.ts';
 import { synchronousStandbysAreAllInTerm } from '../../src/proxy/topology/leadership-proof.ts';
 import { StoreTopologySource } from '../../src/proxy/topology/store-topology.ts';
-import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const TTL_MS = 1000;
 

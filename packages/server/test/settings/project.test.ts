@@ -2,8 +2,8 @@ import { chownSync, mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { expect, test } from 'vitest';
 import { has } from '../../../../test/support/requirements.ts';
+import { testDirectory } from '../../../store/test/fixture.ts';
 import { loadSettings } from '../../src/settings/load.ts';
-import { testDirectory } from '../store/fixture.ts';
 
 /** Creates the files, and returns a function that loads the settings in the subdirectory a/b. */
 function prepare(files: readonly string[], content = '{}') {

@@ -1,6 +1,7 @@
 import { type ClusterState, DEFAULT_SETTINGS, type SettingChanges, withSettings } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
 import { DEFAULT_RULE } from '../../../core/test/failover/view-builder.ts';
+import { threeMembers } from '../../../store/test/fixture.ts';
 import { describeUnappliedSettings, reportProcessSettings } from '../../src/settings/changes.ts';
 import { mayMoveArchive, withAgreedPolicy } from '../../src/settings/policy.ts';
 import {
@@ -10,7 +11,6 @@ import {
   withSharedChanges,
   withSharedSettings,
 } from '../../src/settings/shared.ts';
-import { threeMembers } from '../store/fixture.ts';
 
 const STATE: ClusterState = { ...threeMembers(), rule: DEFAULT_RULE };
 const check = (changes: SettingChanges, running: string, state = STATE) =>

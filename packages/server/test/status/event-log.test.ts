@@ -2,9 +2,9 @@ import { appendFileSync, mkdirSync, readFileSync, rmSync, statSync, truncateSync
 import { join } from 'node:path';
 import type { ClusterEvent, UnsavedEvent } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
+import { testDirectory, threeMembers } from '../../../store/test/fixture.ts';
 import { flushLogs } from '../../src/log/background-writer.ts';
 import { EventLog } from '../../src/status/event-log.ts';
-import { testDirectory, threeMembers } from '../store/fixture.ts';
 
 const draft = (message: string, change: Partial<UnsavedEvent> = {}): UnsavedEvent => ({
   atMs: 1,

@@ -5,7 +5,7 @@ import { createServer, request as forward, type IncomingMessage, type ServerResp
 import type { AddressInfo } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { sleep } from '@understudy/os';
-import { sliceContent } from '../../src/archive/storage/storage.ts';
+import { sliceContent } from '../../../archive/src/storage/storage.ts';
 
 /** With the first three, the server never sees the request. With the others, it has performed the request. */
 export const FAULTS = [

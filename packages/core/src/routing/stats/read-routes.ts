@@ -1,6 +1,6 @@
 // Defines what the router counts as a read, and summarizes where recent reads ran and why.
 
-import type { Statement } from '../../sql/statement/parsed-query.ts';
+import type { Statement } from '@understudy/sql';
 import { describeRouteReason, getRouteAdvice, type RouteReasonCode, routeReason } from '../route-reasons.ts';
 
 /** The period that "recent" covers. */

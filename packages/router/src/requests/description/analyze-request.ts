@@ -17,7 +17,7 @@ import {
   type Statement,
   statementsMayWrite,
   takesSnapshot,
-} from '@understudy/core/sql';
+} from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { BATCH_THRESHOLD, type ClientMessage, type ClientRequest, listMessageTypes } from '../client-request.ts';
 import { isLargeObjectCall } from '../large-objects.ts';

@@ -1,7 +1,7 @@
 // Gives a request its description. An application sends the same SQL in the same messages again and again, so the
 // description is kept with the classification of the SQL, and ends with it when the catalog changes.
 
-import { type ParsedQuery } from '@understudy/core/sql';
+import { type ParsedQuery } from '@understudy/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, keepDescription } from '../client-request.ts';
 import { getRowLimit } from '../portals.ts';

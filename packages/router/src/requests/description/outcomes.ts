@@ -1,6 +1,6 @@
 // Says what a request may have done by the time that its connection is lost.
 
-import { isQueryReplayable, mayHaveOutsideEffects, statementsMayCommitWrite } from '@understudy/core/sql';
+import { isQueryReplayable, mayHaveOutsideEffects, statementsMayCommitWrite } from '@understudy/sql';
 import { type TransactionStatus } from '@understudy/wire';
 import { type ClientRequest } from '../client-request.ts';
 import { isLargeObjectCall } from '../large-objects.ts';

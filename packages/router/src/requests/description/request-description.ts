@@ -1,7 +1,7 @@
 // Defines what the router knows about a request from its messages and the classification of its SQL.
 
 import { type CheckoutRequest, type RouteReason } from '@understudy/core/routing';
-import { type ParsedQuery, type SessionEffect, type SetupServer, type SideEffectLevel } from '@understudy/core/sql';
+import { type ParsedQuery, type SessionEffect, type SetupServer, type SideEffectLevel } from '@understudy/sql';
 import { type TransactionStatus } from '@understudy/wire';
 
 /**

@@ -1,6 +1,6 @@
 // Recognizes the requests whose result may depend on the start time of their transaction.
 
-import { findTraitsOfValues, isTimeDependentFunction, TextTrait } from '@understudy/core/sql';
+import { findTraitsOfValues, isTimeDependentFunction, TextTrait } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest } from '../client-request.ts';
 

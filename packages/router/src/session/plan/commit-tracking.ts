@@ -7,7 +7,7 @@
 // starts to commit.
 
 import { type Topology } from '@understudy/core/routing';
-import { type CatalogSnapshot, TextTrait } from '@understudy/core/sql';
+import { type CatalogSnapshot, TextTrait } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';

@@ -11,7 +11,7 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, needsDiskSpace } from '@understudy/core/sql';
+import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, needsDiskSpace } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, isConfinedToFailedTransaction } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';

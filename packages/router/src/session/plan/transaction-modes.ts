@@ -1,7 +1,7 @@
 // Keeps the router's internal queries from breaking a client's SET TRANSACTION, which PostgreSQL rejects once the
 // transaction has taken a snapshot.
 
-import { buildEarlySetTransactionSql } from '@understudy/core/sql';
+import { buildEarlySetTransactionSql } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';

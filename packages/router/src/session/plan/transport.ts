@@ -2,7 +2,7 @@
 // of an identical read.
 
 import { type CheckoutRequest, type CheckoutSession, decideCheckout } from '@understudy/core/routing';
-import type { StatementCacheEntry } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { MAX_SHARED_RESPONSE_BYTES } from '../../lanes/identical-reads.ts';
 import { getLaneProfile, type LaneProfile } from '../../lanes/lane-checkout.ts';

@@ -2,7 +2,7 @@
 // such a request saves the primary about a tenth of the transaction, and costs the replica and the router several times
 // that.
 
-import { type StatementCacheEntry } from '@understudy/core/sql';
+import { type StatementCacheEntry } from '@understudy/sql';
 import { type ClientRequest, withoutLargeMessages } from '../../requests/client-request.ts';
 import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';

@@ -1,8 +1,8 @@
 // `understudy explain`: asks the running router where it would send a statement, and why, without running it.
 
 import { EXIT_CODES, type ExitCode, type MemberId, UnderstudyError } from '@understudy/core/cluster';
-import { describeClassificationReason, type QueryDestination, SqlClassifier } from '@understudy/core/sql';
 import { loadSqlParser } from '@understudy/router';
+import { describeClassificationReason, type QueryDestination, SqlClassifier } from '@understudy/sql';
 import pg from 'pg';
 import { connectToClusterOrProxy } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';

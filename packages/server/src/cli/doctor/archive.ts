@@ -1,9 +1,9 @@
 // The `doctor` check of the WAL archive's storage.
 
 import { randomBytes } from 'node:crypto';
+import { openArchiveStorage } from '@understudy/archive';
 import { existsSync } from '@understudy/os/fs';
-import { openArchiveStorage } from '../../archive/storage/open.ts';
-import { EmbeddedStore } from '../../store/embedded.ts';
+import { EmbeddedStore } from '@understudy/store';
 import { type DoctorCheck, failedResult, passedResult } from './check.ts';
 
 /**

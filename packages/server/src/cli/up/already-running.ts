@@ -2,13 +2,13 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil, sleep } from '@understudy/os';
+import { readStateFile } from '@understudy/store';
 import { durabilityFromSettings } from '../../cluster-dir/members.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { RuntimeFileContents } from '../../cluster-dir/runtime-file.ts';
 import { StallTimeout } from '../../node/stall-timeout.ts';
 import { resolveArchiveSpec } from '../../provision/archive-config.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
-import { readStateFile } from '../../store/embedded.ts';
 import { ApiClient } from '../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';

@@ -3,18 +3,18 @@
 
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
-import type { ArchiveStatus } from '@understudy/core/archive';
-import type { Store, UnsavedEvent } from '@understudy/core/cluster';
-import { formatAlarm } from '@understudy/core/failover';
 import {
   type ArchiverOptions,
   type ArchiverTopology,
   HEARTBEAT_INTERVAL_MS,
   type MessageFromArchiver,
   type MessageToArchiver,
-} from '../../archive/messages.ts';
+} from '@understudy/archive';
+import type { ArchiveStatus } from '@understudy/core/archive';
+import type { Store, UnsavedEvent } from '@understudy/core/cluster';
+import { formatAlarm } from '@understudy/core/failover';
+import { type IpcLink, openChannel } from '@understudy/store';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
-import { type IpcLink, openChannel } from '../../store/link.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 /** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */

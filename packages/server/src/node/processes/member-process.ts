@@ -2,11 +2,10 @@
 // IPC, and forwards control messages.
 
 import { join } from 'node:path';
+import type { AgentOptions, MessageFromAgent, MessageToAgent } from '@understudy/agent';
+import { openMachineFiles, serveMachineFiles } from '@understudy/agent';
 import type { MemberReport, MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
-import { openMachineFiles, serveMachineFiles } from '../../agent/machine-files.ts';
-import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
-import { type IpcLink, openChannel } from '../../store/link.ts';
-import { serveStore } from '../../store/serve.ts';
+import { type IpcLink, openChannel, serveStore } from '@understudy/store';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {

@@ -20,12 +20,10 @@ import type { ProxyStats } from '@understudy/proxy';
 import type { ClientsRequest, ClientsResponse } from '@understudy/proxy/activity';
 import { type ProxyOptions, resolveWorkerCount } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
+import { type IpcLink, notifyListeners, openChannel, serveStore } from '@understudy/store';
 import type { RouterStatus } from '../../api/types.ts';
 import { type MessageFromProxy, type MessageToProxy, type StoreTopologyConfig } from '../../proxy/messages.ts';
 import { Watchdog } from '../../proxy/watchdog.ts';
-import { type IpcLink, openChannel } from '../../store/link.ts';
-import { notifyListeners } from '../../store/listeners.ts';
-import { serveStore } from '../../store/serve.ts';
 import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 

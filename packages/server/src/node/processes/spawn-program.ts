@@ -3,8 +3,8 @@
 
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
+import { SUPERVISOR_VERSION_ENV } from '@understudy/store';
 import { programUrl } from '../../program-url.ts';
-import { SUPERVISOR_VERSION_ENV } from '../../store/process-link.ts';
 import { buildChildEnvironment } from './environment.ts';
 
 /**

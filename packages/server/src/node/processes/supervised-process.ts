@@ -6,15 +6,15 @@ import { fileURLToPath } from 'node:url';
 import { backoffMs } from '@understudy/core/cluster';
 import { errnoOf } from '@understudy/os';
 import { stat } from '@understudy/os/fs';
-import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
-import { programUrl } from '../../program-url.ts';
-import type { IpcLink } from '../../store/link.ts';
+import type { IpcLink } from '@understudy/store';
 import {
   createLinkToChild,
   OTHER_VERSION_CAUSE,
   OTHER_VERSION_EXIT_CODE,
   OTHER_VERSION_OBSTACLE,
-} from '../../store/process-link.ts';
+} from '@understudy/store';
+import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
+import { programUrl } from '../../program-url.ts';
 import { spawnProgram } from './spawn-program.ts';
 
 const MIN_BACKOFF_MS = 100;

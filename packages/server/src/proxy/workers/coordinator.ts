@@ -8,11 +8,15 @@ import { PerWorkerCounter } from '@understudy/proxy';
 import type { ClientsRequest } from '@understudy/proxy/activity';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
 import { SharedCommitCounter, SharedProbes, SharedReplays } from '@understudy/router';
+import {
+  type IpcLink,
+  OTHER_VERSION_EXIT_CODE,
+  OTHER_VERSION_OBSTACLE,
+  openChannel,
+  RemoteStore,
+  serveStore,
+} from '@understudy/store';
 import { programUrl } from '../../program-url.ts';
-import { type IpcLink, openChannel } from '../../store/link.ts';
-import { OTHER_VERSION_EXIT_CODE, OTHER_VERSION_OBSTACLE } from '../../store/process-link.ts';
-import { RemoteStore } from '../../store/remote.ts';
-import { serveStore } from '../../store/serve.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';

@@ -1,7 +1,7 @@
 // Adapts a worker thread's message port to the `IpcLink` interface that is used between processes.
 
 import type { MessagePort, Worker } from 'node:worker_threads';
-import type { IpcLink } from '../../store/link.ts';
+import type { IpcLink } from '@understudy/store';
 
 /** Returns one end of the link between a thread and its parent. Messages in each direction stay in order. */
 export function createMessagePortLink(port: MessagePort | Worker): IpcLink {

@@ -14,8 +14,7 @@ import {
   type RouterEvent,
   type StatementSampler,
 } from '@understudy/router';
-import { type IpcLink, openChannel } from '../../store/link.ts';
-import { RemoteStore } from '../../store/remote.ts';
+import { type IpcLink, openChannel, RemoteStore } from '@understudy/store';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, StoreTopologyConfig } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';

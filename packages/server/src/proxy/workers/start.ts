@@ -2,7 +2,7 @@
 
 import { createSingleWorkerContext } from '@understudy/proxy';
 import { resolveWorkerCount } from '@understudy/proxy/options';
-import { type IpcLink, openChannel } from '../../store/link.ts';
+import { type IpcLink, openChannel } from '@understudy/store';
 import type { MessageFromProxy, ProxyStartMessage } from '../messages.ts';
 import { canCreateSocketHandles } from './bound-handle.ts';
 import { WorkerCoordinator, workerThreadUrl } from './coordinator.ts';

@@ -10,7 +10,7 @@ import type {
 } from '@understudy/proxy';
 import { PerWorkerCounter } from '@understudy/proxy';
 import { SharedProbes, SharedReplays } from '@understudy/router';
-import type { IpcLink } from '../../store/link.ts';
+import type { IpcLink } from '@understudy/store';
 import type { ProxyStartMessage } from '../messages.ts';
 
 /** The `workerData` of a worker thread. */

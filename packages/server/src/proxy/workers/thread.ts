@@ -1,8 +1,7 @@
 // Entry point of a proxy worker thread. `WorkerCoordinator` starts it from the proxy's main thread.
 
 import { parentPort, workerData } from 'node:worker_threads';
-import { openChannel } from '../../store/link.ts';
-import { exitUnlessSupervisorVersion } from '../../store/process-link.ts';
+import { exitUnlessSupervisorVersion, openChannel } from '@understudy/store';
 import { createMessagePortLink } from './port-link.ts';
 import { runProxyWorker } from './serve.ts';
 import { ThreadWorkerContext, type WorkerThreadData } from './thread-context.ts';

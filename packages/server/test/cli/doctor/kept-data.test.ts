@@ -1,9 +1,9 @@
 import { mkdir, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { testDirectory } from '../../../../store/test/fixture.ts';
 import { checkKeptData } from '../../../src/cli/doctor/kept-data.ts';
 import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
-import { testDirectory } from '../../store/fixture.ts';
 
 test('names the kept directories with their sizes, and not the data in use', async () => {
   const paths = clusterPaths(testDirectory());

@@ -9,8 +9,8 @@ import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failov
 import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { startReplica, startTestCluster } from '../../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
-import { createSingleBackup } from '../../../src/archive/manual-backup.ts';
-import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
+import { createSingleBackup } from '../../../../archive/src/manual-backup.ts';
+import { DirectoryStorage } from '../../../../archive/src/storage/directory.ts';
 
 async function start(replicaCount: number) {
   const cluster = await startTestCluster(replicaCount);

@@ -16,7 +16,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
-import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-watcher.ts';
+import { TablespaceWatcher } from '../../../../agent/src/maintenance/tablespace-watcher.ts';
 
 function upstreamOf(primary: TestMember, replica: TestMember, term: number): Upstream {
   return {

@@ -9,7 +9,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
-import { SequenceAdvance } from '../../../src/agent/actions/sequence-advance.ts';
+import { SequenceAdvance } from '../../../../agent/src/actions/sequence-advance.ts';
 
 let sandbox: Sandbox;
 let n1: TestMember;

@@ -1,6 +1,6 @@
 // A child process for the tests of SupervisedProcess. It writes output, crashes or exits as instructed over IPC.
 
-import { createLinkToParent } from '../../../src/store/process-link.ts';
+import { createLinkToParent } from '../../../../store/src/process-link.ts';
 
 createLinkToParent();
 process.on('message', (message: { kind: string; bytes?: number }) => {

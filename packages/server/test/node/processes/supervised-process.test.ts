@@ -2,10 +2,10 @@ import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { until } from '../../../../../test/support/wait.ts';
+import type { IpcLink } from '../../../../store/src/link.ts';
+import { testDirectory } from '../../../../store/test/fixture.ts';
 import { isProcessAlive } from '../../../src/cluster-dir/lock.ts';
 import { SupervisedProcess } from '../../../src/node/processes/supervised-process.ts';
-import type { IpcLink } from '../../../src/store/link.ts';
-import { testDirectory } from '../../store/fixture.ts';
 
 interface ChildHistory {
   readonly child: SupervisedProcess;

@@ -3,7 +3,7 @@ import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { loadTlsOptions } from '../../../../postgres/src/client/tls-options.ts';
-import { testDirectory } from '../../store/fixture.ts';
+import { testDirectory } from '../../../../store/test/fixture.ts';
 
 test('uses the previous certificate while a read hangs, and the new one afterwards', async () => {
   const rootCert = join(testDirectory(), 'ca.crt');

@@ -14,7 +14,7 @@ import { choosePostgresOsAccount, findAccount } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { testDirectory } from '../../store/fixture.ts';
+import { testDirectory } from '../../../../store/test/fixture.ts';
 
 const compiled = (name: string): string => new URL(`../../../../${name}.js`, import.meta.url).href;
 

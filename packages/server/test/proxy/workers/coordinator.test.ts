@@ -3,10 +3,10 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
 import { afterEach, describe, expect, it, onTestFinished, vi } from 'vitest';
+import type { ChannelEnvelope, IpcLink } from '../../../../store/src/link.ts';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
 import { type BoundAddress, bindSocketHandle } from '../../../src/proxy/workers/bound-handle.ts';
 import { WorkerCoordinator } from '../../../src/proxy/workers/coordinator.ts';
-import type { ChannelEnvelope, IpcLink } from '../../../src/store/link.ts';
 
 /** The supervisor's side of a coordinator whose threads run worker-program.mjs. */
 class FakeSupervisor {

@@ -1,5 +1,6 @@
 // `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
+import { Archive, addBackupToArchive, createSingleBackup, openArchiveStorage } from '@understudy/archive';
 import {
   type CopyProgress,
   EXIT_CODES,
@@ -10,9 +11,6 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
-import { Archive } from '../../../archive/archive.ts';
-import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-backup.ts';
-import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { printPlan } from '../../client/run-operation.ts';

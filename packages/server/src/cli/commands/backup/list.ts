@@ -1,7 +1,7 @@
 // `understudy backup list`: prints the base backups of an archive, or the single backups in a folder, oldest first.
 
+import type { Archive, BackupRecord } from '@understudy/archive';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import type { Archive, BackupRecord } from '../../../archive/archive.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { displayAddress, openArchives, resolveBackupLocation } from './locations.ts';

@@ -1,14 +1,13 @@
 // Finds the archives that the `backup` subcommands work on.
 
+import { Archive, openArchiveStorage } from '@understudy/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
 import { existsSync, stat } from '@understudy/os/fs';
-import { Archive } from '../../../archive/archive.ts';
-import { openArchiveStorage } from '../../../archive/storage/open.ts';
+import { EmbeddedStore } from '@understudy/store';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import { findProjectDirectory } from '../../../settings/project.ts';
-import { EmbeddedStore } from '../../../store/embedded.ts';
 import { findLocalCluster } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { resolveArchiveUrlOrPath } from '../../options/recovery-target.ts';

@@ -1,9 +1,9 @@
 // `understudy backup verify`: checks all base backups and WAL of an archive, or of the single backups in a folder.
 
 import { isDeepStrictEqual } from 'node:util';
+import type { Archive, DamageRecord } from '@understudy/archive';
+import { checkArchive } from '@understudy/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { Archive, DamageRecord } from '../../../archive/archive.ts';
-import { checkArchive } from '../../../archive/check-archive.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import type { BackupListOptions } from './list.ts';

@@ -1,14 +1,13 @@
 // `understudy machine chart-task`: the work of the Helm chart's Jobs and of its etcd pods. It is not meant for users.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
+import { ETCD_ROOT_USER, listEtcdMembers } from '@understudy/store/etcd';
 import { ensureSecrets, type SecretsRequest } from '../../../kubernetes/secrets.ts';
 import { resizeVolumes } from '../../../kubernetes/volumes.ts';
 import { planEtcdJoin } from '../../../machine/etcd-join-plan.ts';
 import { registerEtcdNode } from '../../../machine/etcd-nodes.ts';
 import { readReferencedFile } from '../../../settings/file.ts';
 import { readTlsFiles, type TlsFiles } from '../../../settings/service.ts';
-import { listEtcdMembers } from '../../../store/etcd/nodes.ts';
-import { ETCD_ROOT_USER } from '../../../store/etcd/roles.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
 interface EmptyEtcdNode {

@@ -5,11 +5,10 @@ import { join } from 'node:path';
 import { type ClusterState, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { createRecoveredState } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
+import { EtcdError, EtcdStore } from '@understudy/store/etcd';
 import { clusterPaths } from '../../../cluster-dir/paths.ts';
 import { readPersistedMemberState } from '../../../cluster-dir/state-copy.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../../settings/service.ts';
-import { EtcdError } from '../../../store/etcd/gateway.ts';
-import { EtcdStore } from '../../../store/etcd/store.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 

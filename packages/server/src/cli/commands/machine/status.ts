@@ -1,7 +1,7 @@
 // `understudy machine status`: prints the state of the etcd nodes.
 
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import { type EtcdNodeStatus, fetchEtcdNodeStatus } from '../../../store/etcd/nodes.ts';
+import { type EtcdNodeStatus, fetchEtcdNodeStatus } from '@understudy/store/etcd';
 import type { CommandContext } from '../../context/command-context.ts';
 import { formatTable, type TableColumn } from '../../output/table.ts';
 import { loadMachineConfig, type MachineCommandOptions } from './steps.ts';

@@ -1,0 +1,20 @@
+// What the supervisor and the commands need of an archive. The program that fills it is main.ts.
+
+export { Archive, type BackupRecord, type DamageRecord } from './archive.ts';
+export { checkArchive } from './check-archive.ts';
+export { assertIsArchiveWriter, claimArchive } from './continuity.ts';
+export { addBackupToArchive, createSingleBackup } from './manual-backup.ts';
+export {
+  type ArchiverOptions,
+  type ArchiverTopology,
+  type ClusterServerAddress,
+  HEARTBEAT_INTERVAL_MS,
+  type MessageFromArchiver,
+  type MessageToArchiver,
+} from './messages.ts';
+export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-recovery.ts';
+export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
+export { queryRestoredData, type RestorePurpose, TURNED_OFF_NOTES } from './restored-data.ts';
+export { openArchiveStorage } from './storage/open.ts';
+export { ArchiveError } from './storage/storage.ts';
+export { findTableDropsNewestFirst } from './wal-scan.ts';

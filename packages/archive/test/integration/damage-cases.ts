@@ -1,0 +1,206 @@
+// Damages a real archive in each way, and checks what restores and the archiver make of it.
+
+import { randomUUID } from 'node:crypto';
+import type { RecoveryTarget } from '@understudy/core/archive';
+import { ARCHIVE_SLOT } from '@understudy/core/failover';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
+import {
+  createSandbox,
+  type Sandbox,
+  sql,
+  startPrimary,
+  type TestMember,
+} from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { Archive, type BackupRecord } from '../../src/archive.ts';
+import { BackupScheduler } from '../../src/backup-scheduler.ts';
+import { takeBackupToArchive } from '../../src/base-backup.ts';
+import { checkArchive } from '../../src/check-archive.ts';
+import { compressArchiveObject, decompressArchiveObject } from '../../src/compression.ts';
+import { openArchiveStorage } from '../../src/storage/open.ts';
+import type { ArchiveStorage } from '../../src/storage/storage.ts';
+import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
+
+const DAMAGE = {
+  none: (content: Buffer) => content,
+  missing: () => null,
+  truncated: (content: Buffer) => content.subarray(0, 5),
+  corrupt: (content: Buffer) => content.fill(0xaa, content.length >> 1, (content.length >> 1) + 8),
+  'wrong inside': async (content: Buffer, name: string) => {
+    const plain = await decompressArchiveObject(name, content);
+    return (await compressArchiveObject(plain.fill(0xaa, plain.length - 20))).content;
+  },
+};
+
+/**
+ * Defines the tests on an archive with a failover, two full backups and an incremental one.
+ *
+ * @param addressOf Returns the address of an empty storage of this name.
+ */
+export function testDamagedArchives(
+  addressOf: (name: string, sandbox: Sandbox) => string,
+  scope: 'all' | 'first',
+): void {
+  let sandbox: Sandbox;
+  let primary: TestMember;
+  let original: ArchiveStorage;
+  let backups: readonly BackupRecord[];
+  let beforeRecentWalMs: number;
+  /** A part of the name of each object that the tests damage. */
+  const objects: Record<string, string> = { history: 'history/' };
+  const select = <T>(cases: readonly T[]): readonly T[] => (scope === 'all' ? cases : cases.slice(0, 1));
+  const open = async (): Promise<ArchiveStorage> =>
+    Object.assign(await openArchiveStorage(addressOf(randomUUID(), sandbox)), { flushIntervalMs: 100 });
+
+  async function insertInNewSegment(): Promise<string> {
+    await sql(primary, 'INSERT INTO t DEFAULT VALUES');
+    await sql(primary, 'SELECT pg_switch_wal()');
+    const [row] = await sql(
+      primary,
+      'INSERT INTO t DEFAULT VALUES RETURNING pg_walfile_name(pg_current_wal_insert_lsn()) AS name',
+    );
+    return String(row!['name']);
+  }
+
+  async function copyWithDamage(object: string, damage: keyof typeof DAMAGE): Promise<ArchiveStorage> {
+    const storage = await open();
+    const names = await original.list('');
+    expect(names.join()).toContain(objects[object]);
+    for (const name of names) {
+      const content = (await original.read(name))!;
+      const changed = name.includes(objects[object]!) ? await DAMAGE[damage](content, name) : content;
+      if (changed !== null) await storage.replace(name, changed);
+    }
+    return storage;
+  }
+
+  async function restore(storage: ArchiveStorage, target: RecoveryTarget = { kind: 'newest' }, backupId?: string) {
+    const copy = await sandbox.member(`copy${randomUUID().slice(0, 8)}`);
+    const stopPoint = await restoreAndStart(storage, target, copy, backupId);
+    const { length: rows } = await sql(copy, 'TABLE t');
+    await copy.server.fence();
+    return { ...stopPoint, rows };
+  }
+
+  beforeAll(async () => {
+    sandbox = await createSandbox('embedded');
+    primary = await sandbox.member('n1', 30, { operatorSettings: { summarize_wal: 'on', wal_keep_size: '1GB' } });
+    const { server } = primary;
+    await startPrimary(primary);
+    await server.ensureSlot(ARCHIVE_SLOT, 60_000);
+    await sql(primary, 'CREATE TABLE t (n int)');
+    original = await open();
+    const archiver = new TestArchiver(sandbox, original, primary);
+    await archiver.catchUp();
+    await server.stop(60_000);
+    await server.start({ role: 'replica', upstream: null });
+    await server.waitUntilReady(60_000);
+    await server.setSynchronousNames({ kind: 'none' }, 60_000);
+    // The timeline changes while the archiver streams, as on the leader of a standby cluster.
+    await archiver.catchUp();
+    await server.promote(2, AbortSignal.timeout(60_000));
+    objects['old WAL'] = await insertInNewSegment();
+    const archive = (await Archive.openIfExists(original))!;
+    const [source, { signal }] = [{ id: 'n1', endpoint: server.endpoint }, new AbortController()];
+    const full = await takeBackupToArchive(archive, source, signal);
+    const incremental = await takeBackupToArchive(archive, source, signal, full.id);
+    expect(incremental.basedOn).toBe(full.id);
+    beforeRecentWalMs = Date.now() + 1;
+    await archiver.catchUp();
+    objects['recent WAL'] = await insertInNewSegment();
+    objects['current WAL'] = await insertInNewSegment();
+    await archiver.catchUp().finally(() => archiver.stop());
+    backups = await archive.listBackups();
+    for (const [kind, { id }] of Object.entries({ full, incremental }))
+      for (const file of ['base.tar.000000', 'backup_manifest', 'backup.json'])
+        objects[`${kind} ${file}`] = `${id}/${file}`;
+  });
+  afterAll(() => sandbox?.close());
+
+  test.each(
+    select([
+      ['truncated', 'full base.tar.000000', 0],
+      ['missing', 'full backup.json', 0],
+      ['corrupt', 'full backup_manifest', 0],
+      ['missing', 'incremental base.tar.000000', 1],
+      ['missing', 'incremental backup_manifest', 1],
+      ['truncated', 'incremental backup.json', 1],
+      ['corrupt', 'old WAL', 2],
+    ] as const),
+  )('G12: a restore has every row despite a %s %s', async (damage, object, used) => {
+    expect(await restore(await copyWithDamage(object, damage))).toMatchObject({ rows: 6, backupId: backups[used]!.id });
+  });
+
+  test('G12: retention removes an expired backup and its WAL, and keeps what the newest backup needs', async () => {
+    const storage = await copyWithDamage('history', 'none');
+    const archive = (await Archive.openIfExists(storage))!;
+    const walBefore = await archive.listWal(null);
+    const events: string[] = [];
+    await new BackupScheduler({
+      retentionMs: 0,
+      backupIntervalMs: 3_600_000,
+      verifyIntervalMs: Number.POSITIVE_INFINITY,
+      verify: async () => undefined,
+      endpointOf: () => primary.server.endpoint,
+      emit: (kind, _member, message) => events.push(`${kind}: ${message}`),
+    }).freeSpace(archive);
+    expect(events).toEqual([expect.stringMatching(`^backup-deleted: .*${backups[0]!.id}.*backups.keep`)]);
+    expect(await archive.listBackups()).toEqual(backups.slice(1));
+    expect((await archive.listWal(null)).length).toBeLessThan(walBefore.length);
+    expect(await restore(storage)).toMatchObject({ rows: 6, backupId: backups[2]!.id, backupFailures: [] });
+  });
+
+  if (scope !== 'all') return;
+
+  test.each([
+    ['missing', 'recent WAL', 3],
+    ['missing', 'old WAL', 1],
+    ['truncated', 'recent WAL', 3],
+    ['missing', 'full base.tar.000000', 0],
+    ['truncated', 'incremental backup.json', 0],
+  ] as const)('G12: a %s %s raises an alarm until a new backup, and sets the range', async (damage, object, oldest) => {
+    const storage = await copyWithDamage(object, damage);
+    const archive = (await Archive.openIfExists(storage))!;
+    if (damage === 'truncated') await archive.recordDamage((await checkArchive(archive)).damage);
+    const archiver = new TestArchiver(sandbox, storage, primary);
+    onTestFinished(() => archiver.stop());
+    await until('a new backup', async () => archiver.events.some(({ kind }) => kind === 'backup-taken'));
+    expect(archiver.alarms).toContain('archive-unrestorable');
+    await archiver.catchUp();
+    expect(archiver.status).toMatchObject({ why: null, oldestAtMs: (await archive.listBackups())[oldest]!.endedAtMs });
+    expect(await restore(storage)).toMatchObject({ rows: 6, backupFailures: [] });
+  });
+
+  test.each(['missing', 'truncated'] as const)(
+    'a restore crosses a failover despite a %s history file',
+    async damage => {
+      const storage = await copyWithDamage('history', damage);
+      expect((await checkArchive((await Archive.openIfExists(storage))!)).problems.join()).toContain('history file');
+      expect(await restore(storage, undefined, backups[0]!.id)).toMatchObject({ rows: 6, backupId: backups[0]!.id });
+    },
+  );
+
+  test.each(['missing', 'corrupt'] as const)('the archiver continues after a %s last segment', async damage => {
+    const storage = await copyWithDamage('current WAL', damage);
+    const archiver = new TestArchiver(sandbox, storage, primary);
+    await archiver.catchUp().finally(() => archiver.stop());
+    expect(await restore(storage)).toMatchObject({ rows: 6 });
+  });
+
+  test('a chosen backup is not replaced by another', async () => {
+    const storage = await copyWithDamage('full base.tar.000000', 'corrupt');
+    await expect(restore(storage, undefined, backups[1]!.id)).rejects.toThrow(`${backups[1]!.id} cannot be used`);
+  });
+
+  test.each([
+    ['missing', 'recent WAL'],
+    ['corrupt', 'recent WAL'],
+    ['wrong inside', 'current WAL'],
+  ] as const)('a %s %s fails a restore of the newest state, but not of an earlier time', async (damage, object) => {
+    const storage = await copyWithDamage(object, damage);
+    await expect(restore(storage)).rejects.toMatchObject({ name: 'ArchiveError' });
+    expect(await restore(storage, { kind: 'time', atMs: beforeRecentWalMs, microseconds: 0 })).toMatchObject({
+      rows: 2,
+    });
+  });
+}

@@ -1,0 +1,133 @@
+import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type Server } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest';
+import { openArchiveStorage } from '../src/storage/open.ts';
+import { parseS3Address } from '../src/storage/s3-address.ts';
+import { StallGuard } from '../src/storage/timeout.ts';
+import { testStorageContract } from './storage-contract.ts';
+
+let directory: string;
+
+beforeAll(() => {
+  directory = mkdtempSync(join(tmpdir(), 'understudy-places-'));
+  vi.stubEnv('AWS_ACCESS_KEY_ID', 'archiver');
+  vi.stubEnv('AWS_SECRET_ACCESS_KEY', 'example');
+});
+
+afterAll(() => {
+  vi.unstubAllEnvs();
+  rmSync(directory, { recursive: true, force: true });
+});
+
+describe('a directory', () => {
+  testStorageContract(() => join(directory, 'archive'));
+
+  it('lets only one of many concurrent writers create a name', async () => {
+    const storage = await openArchiveStorage(join(directory, 'race'));
+    const contents = Array.from({ length: 20 }, (_, i) => Buffer.from(`writer ${i}`));
+    const won = await Promise.all(contents.map(content => storage.create('wal/x', content)));
+    expect(won.filter(Boolean)).toHaveLength(1);
+    expect(await storage.read('wal/x')).toEqual(contents[won.indexOf(true)]);
+    expect(await storage.list('')).toEqual(['wal/x']);
+  });
+
+  it("ignores itself in git, unless it holds the user's files", async () => {
+    const [own, shared] = [join(directory, 'shared/own'), join(directory, 'shared')];
+    for (const root of [own, shared]) await (await openArchiveStorage(root)).create('archive.json', Buffer.from('{}'));
+    expect([own, shared].map(root => existsSync(join(root, '.gitignore')))).toEqual([true, false]);
+    expect(await (await openArchiveStorage(own)).list('')).toEqual(['archive.json']);
+  });
+
+  it('is reported as unreachable if its path is not a directory', async () => {
+    const file = join(directory, 'file');
+    writeFileSync(file, '');
+    chmodSync(file, 0o600);
+    await expect((await openArchiveStorage(join(file, 'below'))).create('a', Buffer.from('a'))).rejects.toMatchObject({
+      code: 'archive-unreachable',
+    });
+  });
+});
+
+describe('a bucket', () => {
+  it('is asked again when it stalls before the headers or in the body', async () => {
+    let requests = 0;
+    const server = await listen(
+      createServer((_, response) => {
+        requests += 1;
+        if (requests === 2) response.write('wh');
+        if (requests === 3) response.end('whole');
+      }),
+    );
+    onTestFinished(() => server.close().closeAllConnections());
+    const address = `s3://b/p?endpoint=http://127.0.0.1:${(server.address() as AddressInfo).port}&path-style=true`;
+    expect(String(await (await openArchiveStorage(address, { stallTimeoutMs: 700 })).read('a'))).toBe('whole');
+  });
+
+  it('receives the encryption headers', async () => {
+    const key = join(directory, 'key');
+    writeFileSync(key, `${Buffer.alloc(32, 7).toString('base64')}\n`);
+    const asked: Record<string, unknown>[] = [];
+    const server = await listen(
+      createServer((request, response) => {
+        asked.push(Object.fromEntries(Object.entries(request.headers).filter(([name]) => name.includes('encryption'))));
+        request.resume().on('end', () => response.end());
+      }),
+    );
+    const { port } = server.address() as AddressInfo;
+    const base = `s3://b/p?endpoint=http://127.0.0.1:${port}&path-style=true`;
+    await (await openArchiveStorage(`${base}&sse=aws:kms&kms-key=mine`)).replace('a', Buffer.from('a'));
+    await (await openArchiveStorage(`${base}&key-file=${key}`)).replace('a', Buffer.from('a'));
+    server.close();
+    expect(asked).toMatchObject([
+      { 'x-amz-server-side-encryption': 'aws:kms', 'x-amz-server-side-encryption-aws-kms-key-id': 'mine' },
+      {
+        'x-amz-server-side-encryption-customer-algorithm': 'AES256',
+        'x-amz-server-side-encryption-customer-key': Buffer.alloc(32, 7).toString('base64'),
+      },
+    ]);
+  });
+
+  it.each(['s3://', 's3://b/p?acl=public', 's3://b/p?sse=rot13', 's3://b?sse=AES256&key-file=k'])(
+    '%s is refused',
+    address => {
+      expect(() => parseS3Address(address)).toThrow(/^s3:/);
+    },
+  );
+});
+
+it('a file system call may take any time while it makes progress, and blocks others once it hangs', async () => {
+  vi.useFakeTimers();
+  onTestFinished(() => void vi.useRealTimers());
+  const onHungCall = vi.fn();
+  const guard = new StallGuard('the share', { stallTimeoutMs: 1000, onHungCall });
+  await guard.run(async onProgress => {
+    for (let i = 0; i < 10; i++, onProgress()) await vi.advanceTimersByTimeAsync(900);
+  });
+  let answer = (): void => undefined;
+  const hung = guard.run(
+    () =>
+      new Promise<void>(resolve => {
+        answer = resolve;
+      }),
+  );
+  vi.advanceTimersByTime(1000);
+  await expect(hung).rejects.toMatchObject({
+    code: 'archive-unreachable',
+    message: 'the share has not answered for 1 s',
+  });
+  await expect(guard.run(() => expect.unreachable())).rejects.toThrow('the share does not answer');
+  expect(onHungCall).toHaveBeenCalledOnce();
+  answer();
+  await vi.advanceTimersByTimeAsync(0);
+  expect(await guard.run(async () => 'again')).toBe('again');
+});
+
+async function listen(server: Server): Promise<Server> {
+  await new Promise<void>(resolve => {
+    server.listen(0, '127.0.0.1', resolve);
+  });
+  return server;
+}

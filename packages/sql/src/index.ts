@@ -1,0 +1,52 @@
+// SQL classification: whether a statement reads or writes, where it can run, and how it affects its session and
+// transaction.
+//
+// The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`,
+// then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
+
+export * from './builtins/extensions.ts';
+export { EXTENSION_FUNCTION_KEY, type ExtensionFunctions, FUNCTION_BEHAVIORS } from './builtins/extensions.ts';
+export { getBuiltinCategory } from './builtins/functions.ts';
+export { isParserSetting, isRoleSetting, PARSER_SETTINGS } from './builtins/parser-settings.ts';
+export { isTimeDependentFunction } from './builtins/time-functions.ts';
+export { CATALOG_CHANGE_COUNT_QUERY, FIRST_NORMAL_OID } from './catalog/catalog-fingerprint.ts';
+export { CatalogGraph } from './catalog/catalog-graph.ts';
+export { CatalogIndex } from './catalog/catalog-index.ts';
+export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
+export * from './catalog/database-facts.ts';
+export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
+export { LatestCatalogLookup } from './catalog/latest-facts.ts';
+export { PREFER_SCANS_SQL } from './catalog/queries.ts';
+export { PREPARE_CATALOG_POLLS_SQL, READ_CATALOG_ACTIVITY_SQL, readCatalogChanges } from './catalog/read-catalog.ts';
+export { mayChangeSearchPath } from './catalog/search-path.ts';
+export { type FirstArgument, forEachFirstArgument } from './catalog/setting-helpers.ts';
+export * from './classify/classifier.ts';
+export { isReplicaReadReason } from './classify/classify-statement.ts';
+export * from './classify/script-resets.ts';
+export * from './classify/segmented-cache.ts';
+export * from './classify/statement-cache.ts';
+export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
+export * from './fingerprint/fingerprinter.ts';
+export { redactStatement, replaceConstants } from './fingerprint/redact.ts';
+export * from './fingerprint/text-traits.ts';
+export * from './rewrite/insert-values.ts';
+export { findStatementEnds } from './rewrite/statement-ends.ts';
+export { needsDiskSpace } from './statement/disk-space.ts';
+export * from './statement/hints.ts';
+export * from './statement/parsed-query.ts';
+export { type Statement } from './statement/parsed-query.ts';
+export * from './statement/reasons.ts';
+export { type ClassificationReasonCode, describeClassificationReason } from './statement/reasons.ts';
+export * from './statement/router-commands.ts';
+export * from './statement/session-setup.ts';
+export * from './statement/set-statement.ts';
+export * from './statement/side-effects.ts';
+export * from './syntax/encodings.ts';
+export * from './syntax/parser.ts';
+export { tokenizeSql } from './syntax/tokenizer.ts';
+export * from './transaction/modes.ts';
+export * from './transaction/pending-ddl.ts';
+export * from './transaction/replayable.ts';
+export { splitTransactionQuery } from './transaction/split-query.ts';
+export * from './transaction/state.ts';
+export { type ReadyForQueryStatus } from './transaction/state.ts';

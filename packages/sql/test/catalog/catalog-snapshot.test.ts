@@ -1,0 +1,374 @@
+import { beforeAll, describe, expect, it } from 'vitest';
+import { analyzeFunctionSource } from '../../src/catalog/function-source.ts';
+import { describeClassificationReason, SqlClassifier, type SqlParser } from '../../src/index.ts';
+import { loadParser } from '../parser.ts';
+import { type SampleCatalog, snapshotOf } from './sample-catalog.ts';
+
+let parser: SqlParser;
+beforeAll(async () => {
+  parser = await loadParser();
+});
+
+const plpgsql = (source: string) => analyzeFunctionSource(source, 'plpgsql');
+
+/** The catalog of a sample shop database, with tables, views and functions. */
+const SHOP: SampleCatalog = {
+  relations: [
+    [10, 'shop', 'ticket', ''],
+    [11, 'shop', 'tenant_item', ''],
+    [12, 'shop', 'item', ''],
+    [13, 'shop', 'parted', ''],
+    [14, 'shop', 'elsewhere', 'foreign'],
+    [15, 'shop', 'counted', ''],
+    [16, 'shop', 'item_id_seq', 'sequence'],
+    [17, 'shop', 'deep', ''],
+    [18, 'shop', 'locks', ''],
+    [19, 'pg_catalog', 'pg_locks', ''],
+    [20, 'shop', 'shelf', ''],
+    [40, 'shop', 'log', ''],
+    [41, 'shop', 'cache', 'unlogged'],
+    [42, 'other', 'cache', ''],
+    [43, 'pg_catalog', 'pg_class', ''],
+  ],
+  functions: [
+    [1, 'shop', 'note', 'source', '1', false, 'sql', false],
+    [2, 'shop', 'price', 'source', '1', true, 'plpgsql', false],
+    [3, 'shop', 'tenant', 'source', '1', false, 'plpgsql', false],
+    [4, 'shop', 'who', 'source', '1', false, 'plpgsql', false],
+    [5, 'shop', 'in_python', 'opaque', '1', false, 'plpython3u', false],
+    [6, 'shop', 'round_trip', 'source', '1', false, 'plpgsql', false],
+    [7, 'shop', 'of_extension', 'trusted', '1', false, 'c', false],
+    [8, 'shop', 'reprice', 'source', '1', true, 'plpgsql', false],
+    [9, 'shop', 'checked', 'source', '1', false, 'sql', false],
+  ],
+  operators: [[1, 'shop', '@@@']],
+  types: [[70, 'shop', 'code']],
+  dependencies: [
+    ['r10', 'f1'],
+    ['r11', 'f3'],
+    ['w12', 'f3'],
+    ['r13', 'r14'],
+    ['r15', 'r16'],
+    ['r17', 'r10'],
+    ['r18', 'r19'],
+    ['r20', 'r12'],
+    ['r20', 'f7'],
+    ['t70', 'f9'],
+  ],
+  builtinCalls: [['w20', 'pg_advisory_lock']],
+  sourceFacts: new Map([
+    [1, analyzeFunctionSource("insert into shop.log values ('x') returning 1", 'sql')],
+    [2, plpgsql('begin return (select max(p) from shop.item i where i.id = $1.id); end')],
+    [3, plpgsql("begin perform set_config('shop.tenant', (select 1), false); return 1; end")],
+    [4, plpgsql("begin return current_setting('shop.tenant', true); end")],
+    [6, plpgsql('begin return shop.round_trip(1) + shop.who(); end')],
+    [8, plpgsql('begin update shop.item set p = p * 2; return 1; end')],
+    [9, analyzeFunctionSource('select shop.note($1) is not null', 'sql')],
+  ]),
+};
+
+describe('the transitive effects of a statement', () => {
+  it.each([
+    ['select * from item', 'read', ''],
+    ['select * from shop.shelf', 'read', ''],
+    ['select * from ticket', 'relation-leads', 'shop.ticket → shop.note() → INSERT'],
+    ['select * from shop.deep d, item', 'relation-leads', 'shop.deep → shop.ticket → shop.note() → INSERT'],
+    ['select * from tenant_item', 'relation-leads', 'shop.tenant_item → shop.tenant() → sets shop.tenant'],
+    ['select (select count(*) from locks)', 'relation-leads', 'shop.locks → pg_catalog.pg_locks → tells of the server'],
+    [
+      'select last_value from item_id_seq',
+      'relation-of-primary',
+      'shop.item_id_seq → a sequence, of which replicas are told ahead',
+    ],
+    [
+      'select * from counted',
+      'relation-leads',
+      'shop.counted → shop.item_id_seq → a sequence, of which replicas are told ahead',
+    ],
+    ['select * from cache', 'relation-of-primary', 'shop.cache → an unlogged table, which replicas do not have'],
+    ['select * from other.cache', 'read', ''],
+    ['select * from parted', 'relation-leads', 'shop.parted → shop.elsewhere → a foreign table'],
+    ['select * from made_a_moment_ago', 'relation-unknown', 'made_a_moment_ago'],
+    ['select * from other.item', 'relation-unknown', 'other.item'],
+    ['with made as (select 1) select * from made', 'read', ''],
+    ['with ticket as (select 1) select * from ticket', 'relation-leads', 'shop.ticket → shop.note() → INSERT'],
+    ['select relname from pg_class', 'read-catalog', ''],
+    ['select 1 @@@ 2', 'operator-leads', 'shop.note() → INSERT'],
+    ['select 1 operator(shop.@@@) 2', 'operator-leads', 'shop.note() → INSERT'],
+    ['select 1 = any (array[1])', 'read', ''],
+    ["select 'x'::shop.code", 'type-leads', 'shop.checked() → shop.note() → INSERT'],
+    ["select code 'x'", 'type-leads', 'shop.checked() → shop.note() → INSERT'],
+    ['select i.price from item i', 'read', ''],
+    ['select i.reprice from item i', 'function-leads', 'shop.reprice() → UPDATE'],
+    ['select (i).reprice from item i', 'function-leads', 'shop.reprice() → UPDATE'],
+    ['select (1).note', 'function-leads', 'shop.note() → INSERT'],
+    ['select i.note from item i', 'read', ''],
+    ['select who(), round_trip(1), of_extension()', 'read', ''],
+    ['select in_python()', 'function-leads', 'shop.in_python() → in a language that is not read'],
+    ['select * from item tablesample system (1)', 'read', ''],
+    ['select * from item tablesample reprice (1)', 'function-leads', 'shop.reprice() → UPDATE'],
+    ['copy (select * from ticket) to stdout', 'relation-leads', 'shop.ticket → shop.note() → INSERT'],
+    ['copy item to stdout', 'copy-out', ''],
+    ['copy tenant_item to stdout', 'relation-leads', 'shop.tenant_item → shop.tenant() → sets shop.tenant'],
+    ['explain select * from ticket', 'explain-write', ''],
+  ])('%s: %s %s', (sql, code, detail) => {
+    const { parsed } = new SqlClassifier({ parser, facts: snapshotOf(SHOP) }).classifyText(sql);
+    expect(parsed.reason).toEqual({ code, detail });
+    expect(parsed.destination).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
+  });
+
+  it.each([
+    ['select * from item', 'nothing'],
+    ['select * from ticket', 'nothing'],
+    ['select * from tenant_item', 'settings'],
+    ['select note(1)', 'nothing'],
+    ["insert into log values ('x')", 'nothing'],
+    ['insert into item values (1)', 'settings'],
+    ['with i as (delete from item returning *) select * from i', 'settings'],
+    ['copy item from stdin', 'settings'],
+    ['insert into elsewhere values (1)', 'state'],
+    ['select * from elsewhere', 'nothing'],
+    ['copy log from stdin', 'nothing'],
+    ['insert into shelf values (1)', 'state'],
+    ['select reprice(1)', 'settings'],
+    ['do $$ begin insert into shop.log values (1); end $$', 'nothing'],
+    ['do $$ begin perform shop.tenant(); end $$', 'settings'],
+    ["do $$ begin execute 'set ' || 'x.y = 1'; end $$", 'unknown'],
+    ["do $$ begin execute 'select 1 from ' || quote_ident(t) || ' where tenant() > 0'; end $$", 'state'],
+    ['create index on item (a)', 'state'],
+    ['in no grammar', 'unknown'],
+  ])('%s has the side effect %s', (sql, leaves) => {
+    expect(new SqlClassifier({ parser, facts: snapshotOf(SHOP) }).classifyText(sql).parsed.sideEffects).toBe(leaves);
+  });
+
+  it.each([
+    ['select * from item', false],
+    ['select now()', true],
+    ['select current_date - 1', true],
+    ['select * from item where made < localtimestamp', true],
+    ['select * from offer', true],
+    ['select * from best_offer', true],
+    ['select is_due(1)', true],
+    ['select started()', true],
+    ['copy (select * from offer) to stdout', true],
+    ['select who()', false],
+  ])('the result of %s depends on the time: %s', (sql, dependsOnTime) => {
+    const facts = snapshotOf({
+      ...SHOP,
+      relations: [...SHOP.relations, [21, 'shop', 'offer', ''], [22, 'shop', 'best_offer', '']],
+      functions: [
+        ...SHOP.functions,
+        [10, 'shop', 'is_due', 'source', '1', false, 'sql', false],
+        [11, 'shop', 'started', 'source', '1', false, 'sql', false],
+      ],
+      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
+      builtinCalls: [['r21', 'the time']],
+      sourceFacts: new Map([
+        ...SHOP.sourceFacts,
+        [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')],
+        [11, analyzeFunctionSource("select 'now'::timestamptz", 'sql')],
+      ]),
+    });
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(dependsOnTime);
+  });
+
+  it.each([
+    ['select 1, now(), current_user', true],
+    ['select double(1)', true],
+    ['select random()', false],
+    ['select clock_timestamp()', false],
+    ['select pg_backend_pid()', false],
+    ['select inet_client_port()', false],
+    ['select * from plain', true],
+    ['select * from plain tablesample system (1)', false],
+    ['select * from best_offer', false],
+    ['select dice()', false],
+    ['select 1; select 2', false],
+  ])('clients can share an execution of %s: %s', (sql, isShareable) => {
+    const facts = snapshotOf({
+      ...SHOP,
+      relations: [
+        ...SHOP.relations,
+        [21, 'shop', 'offer', ''],
+        [22, 'shop', 'best_offer', ''],
+        [23, 'shop', 'plain', ''],
+      ],
+      functions: [
+        ...SHOP.functions,
+        [10, 'shop', 'dice', 'source', '1', false, 'sql', false],
+        [11, 'shop', 'double', 'source', '1', false, 'sql', false],
+      ],
+      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
+      builtinCalls: [['r21', 'an unrepeatable result']],
+      sourceFacts: new Map([
+        ...SHOP.sourceFacts,
+        [10, analyzeFunctionSource('select ceil(random() * 6)', 'sql')],
+        [11, analyzeFunctionSource('select 2 * $1', 'sql')],
+      ]),
+    });
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.isShareable).toBe(isShareable);
+  });
+
+  it.each([
+    ['insert into log values (1)', 'w40', true],
+    ['with d as (delete from log returning 1) select 1', 'w40', true],
+    ['update ticket set a = 1', 'w40', true],
+    ['insert into item select * from log', 'w20', false],
+    ['insert into item values (1)', '*', true],
+  ])('%s, with a rule on %s, may be rewritten: %s', (sql, id, expected) => {
+    const facts = snapshotOf({ ...SHOP, dependencies: [['w10', 'w40']], rewrittenWrites: [id] });
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.mayBeRewritten).toBe(expected);
+  });
+
+  it('lists the custom settings that code sets', () => {
+    expect([...snapshotOf(SHOP).customSettingNames]).toEqual(['shop.tenant']);
+  });
+
+  it('treats variables that outlive the call as a permanent side effect', () => {
+    const functions = [
+      ...SHOP.functions,
+      [30, 'shop', 'remember', 'session-variables', '1', false, 'plperl', false] as const,
+    ];
+    const facts = snapshotOf({ ...SHOP, functions });
+    expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe(
+      'permanent',
+    );
+  });
+
+  it.each([
+    ["select current_setting('shop.tenant')", true, true],
+    ["select current_setting('shop.tenant')", false, false],
+    ['select max(p) from item', true, true],
+    ['select extract(year from $1)', true, false],
+    ['select lower($1)', true, false],
+    ["select $1 >= 'today'::date", false, true],
+  ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
+    const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
+    const catalog = { ...SHOP, functions, sourceFacts: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
+    expect(snapshotOf(catalog).hasSessionDependentPlans).toBe(keepsPast);
+  });
+
+  it('applies implicit casts to every statement', () => {
+    const facts = snapshotOf({ ...SHOP, dependencies: [['*', 'f1']] });
+    const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').parsed;
+    expect(describeClassificationReason(reason)).toBe(
+      'may use a cast that leads to something only the primary can do: shop.note() → INSERT',
+    );
+  });
+});
+
+describe('function source analysis', () => {
+  it.each([
+    ["begin return upper(x) || 'insert into t'; end", null, 'nothing'],
+    ['begin -- delete from t\n return 1; /* update t */ end', null, 'nothing'],
+    ['begin return "update"; end', null, 'nothing'],
+    ['begin return n.update; end', null, 'nothing'],
+    ['begin for r in select * from t for update loop return 1; end loop; end', 'UPDATE', 'nothing'],
+    ['begin with d as (delete from t returning 1) select 1 into x from d; end', 'DELETE', 'nothing'],
+    ["begin perform nextval('s'); end", 'nextval()', 'nothing'],
+    ["begin perform pg_notify('a', 'b'); end", 'pg_notify()', 'nothing'],
+    ['begin perform (id).pg_advisory_lock; end', 'pg_advisory_lock()', 'state'],
+    ['begin notify a; end', 'NOTIFY', 'nothing'],
+    ['begin perform pg_advisory_xact_lock(1); end', 'pg_advisory_xact_lock()', 'nothing'],
+    ['begin perform pg_advisory_lock(1); end', 'pg_advisory_lock()', 'state'],
+    ['begin return (select count(*) from pg_stat_activity); end', 'pg_stat_activity', 'nothing'],
+    ["begin perform set_config('a.b', x, true); end", null, 'transaction'],
+    ["begin perform set_config('a.b', x, 'on'); end", null, 'transaction'],
+    // `t` could be the name of a function argument.
+    ["begin perform set_config('a.b', x, t); end", 'sets a.b', 'settings'],
+    ['begin open c for select 1; return c; end', null, 'transaction'],
+    ["begin perform pg_catalog.set_config('a.b', f(x, 1), false); end", 'sets a.b', 'settings'],
+    ["begin perform set_config('search_path', x, false); end", 'sets search_path', 'state'],
+    ['begin perform set_config(name, x, false); end', 'set_config()', 'unknown'],
+    ["begin return current_setting('a.b', true); end", null, 'nothing'],
+    ["begin return current_setting('transaction_read_only'); end", 'current_setting()', 'nothing'],
+    ["begin return current_setting('transaction_' || x); end", 'current_setting()', 'nothing'],
+    ["begin set local work_mem = '1MB'; end", null, 'transaction'],
+    ["begin set a.b = 'x'; end", 'sets a.b', 'settings'],
+    ['begin if x then set session role to y; end if; end', 'sets role', 'state'],
+    ['begin reset all; end', 'RESET', 'unknown'],
+    ['begin create temp table t (a int) on commit drop; end', 'CREATE', 'state'],
+    ['begin execute q; end', 'EXECUTE', 'state'],
+    ["begin q := 'set x.y to ' || 1; execute q; end", 'EXECUTE', 'unknown'],
+    ["begin execute format('insert into %I values (1)', t); end", 'EXECUTE', 'nothing'],
+    ["begin return query execute 'select * from ' || t; end", 'EXECUTE', 'nothing'],
+    ["begin execute 'select set_config(''a.b'', $1, false)' using x; end", 'EXECUTE', 'settings'],
+    ["begin execute 'select i from ' || quote_ident(t) || ' where pg_try_advisory_lock(i)'; end", 'EXECUTE', 'state'],
+    ["begin q := 'select setseed(0.5)'; execute q; end", 'EXECUTE', 'unknown'],
+    ["begin execute 'select 1'; raise 'do not reset temp files'; end", 'EXECUTE', 'nothing'],
+    ['begin perform setseed(0.5); end', 'setseed()', 'unknown'],
+  ])('%s', (source, primaryReason, sideEffects) => {
+    expect(analyzeFunctionSource(source, 'plpgsql')).toMatchObject({ primaryReason, sideEffects });
+  });
+
+  it.each([
+    ["execute 'select count(*) from ' || quote_ident(t)", false],
+    ["execute format('select * from %I where i = %L', t, 1)", false],
+    ["execute format('select %I()', name)", true],
+    ["execute format('select %s from t', what)", true],
+    ["execute 'select ' || what", true],
+    ["execute 'select ' || quote_ident(name) || '()'", true],
+  ])('%s may call any function: %s', (statement, mayCallAnyFunction) => {
+    expect(analyzeFunctionSource(`begin ${statement}; end`, 'plpgsql')).toMatchObject({
+      mayUseAnyRelation: true,
+      mayCallAnyFunction,
+    });
+  });
+
+  it('collects the names in all fragments of dynamic SQL', () => {
+    const { calledNames, identifiers } = plpgsql(
+      "begin execute 'select $1::code from ' || quote_ident(t) || ' where a = ''' || quote_ident(a) || ''' and mine(a)'; end",
+    );
+    expect([calledNames.has('mine'), identifiers.has('code')]).toEqual([true, true]);
+  });
+
+  it('truncates identifiers as PostgreSQL does', () => {
+    const { calledNames } = analyzeFunctionSource(
+      `begin perform ${'n'.repeat(70)}(); perform "${'é'.repeat(32)}"(); end`,
+      'plpgsql',
+    );
+    expect([...calledNames]).toEqual(['n'.repeat(63), 'é'.repeat(31)]);
+  });
+
+  it('detects a WITH HOLD cursor, which only a SQL function can declare', () => {
+    const source = 'declare c no scroll cursor with hold for select 1';
+    expect([
+      analyzeFunctionSource(source, 'sql').sideEffects,
+      analyzeFunctionSource(source, 'plpgsql').sideEffects,
+    ]).toEqual(['state', 'transaction']);
+  });
+});
+
+describe('dynamic SQL', () => {
+  it('does not mistake the text of a RAISE message for a command', () => {
+    const executing = "execute format('select 1 from %I', t);";
+    expect(plpgsql(`begin raise notice 'it is empty; do not ask again'; ${executing} end`).sideEffects).toBe('nothing');
+    expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).sideEffects).toBe('unknown');
+  });
+});
+
+describe('code that sets a role for its transaction', () => {
+  it('does not make the plans of the whole database session-dependent', () => {
+    const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
+    const sourceFacts = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
+    expect(snapshotOf({ ...SHOP, functions, sourceFacts })).toMatchObject({
+      hasSessionDependentPlans: false,
+      mayCacheUnshareablePlans: true,
+    });
+  });
+});
+
+it.each([
+  ['begin perform set_config(name, value, false); end', true],
+  ["begin perform set_config($1, value::text, false); exception when others then raise 'failed: %', name; end", true],
+  ['begin perform set_config(value, name, false); end', false],
+  ["begin perform set_config(name || '.x', value, false); end", false],
+  ['begin name := lower(value); perform set_config(name, value, false); end', false],
+  ['begin select 1, value into value, name; perform set_config(name, value, false); end', false],
+  ['begin perform set_config(name, value, false) from options; end', false],
+  ['update options set n = 1 returning set_config(name, value, false)', false],
+  ['declare name text = value; begin perform set_config(name, value, false); end', false],
+])('%s passes its first parameter on as the name of a setting: %s', (source, isSettingHelper) => {
+  const sideEffects = isSettingHelper ? 'settings' : 'unknown';
+  expect(analyzeFunctionSource(source, 'plpgsql', [], 'name')).toMatchObject({ isSettingHelper, sideEffects });
+});
