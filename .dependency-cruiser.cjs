@@ -20,12 +20,12 @@ const PACKAGES = {
 
 /** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
 const LAYERS = {
-  'core/src': 'activity import archive wal failover recovery routing schemas cluster',
+  'core/src': 'activity import archive wal failover continuity routing schemas cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
   'sql/src': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
-  'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
+  'router/src': 'session continuity frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api proxy certificates log',
+    'testing cli supervisor kubernetes operations provision machine settings status cluster-dir tour api proxy-process certificates log',
   'agent/src': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'postgres/src': 'import inspection rewind datadir instance script config formats client install',
@@ -87,7 +87,7 @@ module.exports = {
     }),
     // The agents and the proxy are other processes, which the API knows only through the store.
     forbid('api-imports-neither-agent-nor-proxy', '^packages/server/src/(api|tour)/', {
-      path: '^packages/(agent|proxy|server/src/proxy[^/]*)/',
+      path: '^packages/(agent|proxy|server/src/proxy-process[^/]*)/',
     }),
     // A worker runs the whole proxy. The proxy's parts see only the state that workers share.
     forbid('proxy-parts-do-not-import-the-server', '^packages/proxy/src/(auth|admin)/', {

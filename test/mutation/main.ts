@@ -17,7 +17,7 @@ const DECISIONS: Readonly<Record<string, { readonly sources: string[]; readonly 
     sources: ['packages/router/src/session/plan/route.ts', 'packages/core/src/routing/choose-server.ts'],
     tests: ['packages/router/test/session/route.test.ts', 'packages/core/test/routing/choose-server.test.ts'],
   },
-  recovery: { sources: ['packages/core/src/recovery/*.ts'], tests: ['packages/core/test/recovery/*.test.ts'] },
+  continuity: { sources: ['packages/core/src/continuity/*.ts'], tests: ['packages/core/test/continuity/*.test.ts'] },
 };
 
 const root = new URL('../..', import.meta.url).pathname;

@@ -12,7 +12,6 @@ import { REPLICATION_ROLE } from '@understudy/postgres/config';
 import { advanceSlot } from '@understudy/postgres/instance';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
-import { assertArchiveIsServersPast, assertIsArchiveWriter, countArchiveWrite } from './continuity.ts';
 import {
   type ArchiverOptions,
   type ArchiverTopology,
@@ -20,6 +19,7 @@ import {
   HEARTBEAT_INTERVAL_MS,
   type MessageFromArchiver,
 } from './messages.ts';
+import { assertArchiveIsServersPast, assertIsArchiveWriter, countArchiveWrite } from './same-history.ts';
 import { ArchiveError, type ArchiveStorage, isOutageError } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';

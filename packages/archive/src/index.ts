@@ -2,7 +2,6 @@
 
 export { Archive, type BackupRecord, type DamageRecord } from './archive.ts';
 export { checkArchive } from './check-archive.ts';
-export { assertIsArchiveWriter, claimArchive } from './continuity.ts';
 export { addBackupToArchive, createSingleBackup } from './manual-backup.ts';
 export {
   type ArchiverOptions,
@@ -15,6 +14,7 @@ export {
 export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-recovery.ts';
 export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 export { queryRestoredData, type RestorePurpose, TURNED_OFF_NOTES } from './restored-data.ts';
+export { assertIsArchiveWriter, claimArchive } from './same-history.ts';
 export { openArchiveStorage } from './storage/open.ts';
 export { ArchiveError } from './storage/storage.ts';
 export { findTableDropsNewestFirst } from './wal-scan.ts';

@@ -8,8 +8,8 @@ export const PROGRAMS: Readonly<Record<string, readonly [packageName: string, mo
   'cli/main': ['server', 'cli/main'],
   'agent/main': ['agent', 'main'],
   'archive/main': ['archive', 'main'],
-  'proxy/main': ['server', 'proxy/main'],
-  'proxy/workers/thread': ['server', 'proxy/workers/thread'],
+  'proxy/main': ['server', 'proxy-process/main'],
+  'proxy/workers/thread': ['server', 'proxy-process/workers/thread'],
   'testing/guardian': ['server', 'testing/guardian'],
 };
 

@@ -4,7 +4,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { type BoundAddress, bindSocketHandle } from '../../../packages/server/src/proxy/workers/bound-handle.ts';
+import {
+  type BoundAddress,
+  bindSocketHandle,
+} from '../../../packages/server/src/proxy-process/workers/bound-handle.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { freePort } from '../../support/free-port.ts';
 import { waitForReplicaCatchUp } from '../../support/manual-failover.ts';

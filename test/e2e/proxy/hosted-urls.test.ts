@@ -4,7 +4,7 @@ import { readFile, writeFile } from 'node:fs/promises';
 import { listAddresses, parseConnectionUrl } from '@understudy/core/routing';
 import { loadLibpqTls } from '@understudy/router';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { checkExternalServer } from '../../../packages/server/src/node/server-check.ts';
+import { checkExternalServer } from '../../../packages/server/src/supervisor/server-check.ts';
 import { freePort } from '../../support/free-port.ts';
 import { CUSTOMER, configure, HostedService } from '../../support/hosted-service.ts';
 import { tryQuery } from '../../support/logins.ts';

@@ -10,7 +10,7 @@ import {
   type BoundAddress,
   type BoundSocketHandle,
   bindSocketHandle,
-} from '../../../packages/server/src/proxy/workers/bound-handle.ts';
+} from '../../../packages/server/src/proxy-process/workers/bound-handle.ts';
 import { EtcdStore } from '../../../packages/store/src/etcd/store.ts';
 import { threeMembers } from '../../../packages/store/test/fixture.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';

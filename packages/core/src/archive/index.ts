@@ -12,7 +12,6 @@ export {
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
-export { type ArchivedHistory, findHistoryConflict, findLastCommonWalRange, findWriterConflict } from './continuity.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export {
@@ -31,6 +30,12 @@ export {
 } from './recovery-target.ts';
 export { assessBackups, type BackupAssessment, findIntactWalStart } from './restorability.ts';
 export { findExpiredObjects } from './retention.ts';
+export {
+  type ArchivedHistory,
+  findHistoryConflict,
+  findLastCommonWalRange,
+  findWriterConflict,
+} from './same-history.ts';
 export type { ArchiveStatus } from './status.ts';
 export { type ClockStep, StopRecordFinder, type TargetPassage } from './stop-record.ts';
 export {

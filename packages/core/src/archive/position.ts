@@ -18,7 +18,7 @@ export interface ArchivedPosition extends WalPosition {
   readonly writer?: ArchiveWriter;
 }
 
-/** The directory of a single-machine cluster, as the writer of an archive. See continuity.ts. */
+/** The directory of a single-machine cluster, as the writer of an archive. See same-history.ts. */
 export interface ArchiveWriter {
   /** The directory's path, for messages. */
   readonly directory: string;

@@ -6,7 +6,7 @@ import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/suppo
 import { sql } from '../../../../test/support/postgres-fixture.ts';
 import { startReplica, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
-import { checkExternalServer } from '../../../server/src/node/server-check.ts';
+import { checkExternalServer } from '../../../server/src/supervisor/server-check.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
 
 async function open(replicaCount = 1): Promise<ExternalServers> {

@@ -7,7 +7,7 @@ import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/suppo
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import { lastRoute, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
-import { checkExternalServer, decideProxyReadiness } from '../../../server/src/node/server-check.ts';
+import { checkExternalServer, decideProxyReadiness } from '../../../server/src/supervisor/server-check.ts';
 import type { ProxyOptions, VerifierSource } from '../../src/options.ts';
 import { addressOf, ExternalServers, nameOf } from './external-fixture.ts';
 

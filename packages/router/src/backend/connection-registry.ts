@@ -2,7 +2,7 @@
 // A holder needs no rule of its own for that: it sees an ordinary lost connection.
 
 import { performance } from 'node:perf_hooks';
-import { type ConnectionFacts, decideOnConnection } from '@understudy/core/recovery';
+import { type ConnectionFacts, decideOnConnection } from '@understudy/core/continuity';
 import type { Topology } from '@understudy/core/routing';
 import { BackendConnection } from './connection.ts';
 

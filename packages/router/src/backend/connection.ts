@@ -8,7 +8,7 @@ import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { TLSSocket } from 'node:tls';
-import type { UnfinishedWork } from '@understudy/core/recovery';
+import type { UnfinishedWork } from '@understudy/core/continuity';
 import {
   applyLeftoverEvent,
   type ConnectionLeftovers,

@@ -3,7 +3,7 @@
 // reported to an `InFlightObserver`.
 
 import { performance } from 'node:perf_hooks';
-import type { UnfinishedWork } from '@understudy/core/recovery';
+import type { UnfinishedWork } from '@understudy/core/continuity';
 import {
   BackendMessageType,
   backend,
@@ -151,7 +151,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   }
 
   /**
-   * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery.
+   * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for a retry.
    * Earlier time on a server or in a pool's queue does not count. An expired hold begins again if its failover has
    * ended, so that the request can wait for the next. Pipelined requests wait together, each from its arrival at the
    * earliest.

@@ -155,7 +155,7 @@ export class SessionBackends {
     }
   }
 
-  /** Keeps a connection for a later {@link attach}. It has run no request, so its loss needs no recovery. */
+  /** Keeps a connection for a later {@link attach}. It has run no request, so its loss needs no retry. */
   reserve(connection: BackendConnection): void {
     this.reserved = connection;
     connection.checkOut({

@@ -1,5 +1,5 @@
 // The interfaces through which the parts of a session (the dispatcher, the request sender, the outcome handler and
-// session recovery) reach the session's state and main loop without depending on `Session`.
+// continuity) reach the session's state and main loop without depending on `Session`.
 
 import { type RouteReason } from '@understudy/core/routing';
 import type { SqlClassifier } from '@understudy/sql';

@@ -10,8 +10,8 @@ import type { PositionTracker } from '../freshness/position-tracker.ts';
 import type { ReadCosts } from '../freshness/read-costs.ts';
 import type { SessionFloors } from '../freshness/session-floors.ts';
 import type { SpeculativeReads } from '../freshness/speculative-reads.ts';
+import type { CoalescedReads } from '../lanes/coalesced-reads.ts';
 import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
-import type { SharedReads } from '../lanes/shared-reads.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -94,7 +94,7 @@ export interface SessionContext {
   readonly pools: PoolManager;
   /** The lanes: backend connections on which the reads of many clients are multiplexed. */
   readonly lanes: MultiplexedLaneManager;
-  readonly sharedReads: SharedReads;
+  readonly coalescedReads: CoalescedReads;
   readonly parameterStatusCache: ParameterStatusCache;
   readonly garbageCollector: GarbageCollector;
   readonly uploads: UploadGate;

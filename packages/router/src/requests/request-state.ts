@@ -1,6 +1,6 @@
 // The state of a request, which determines what the dispatcher does with it next.
 
-import type { RequestDoubt } from '@understudy/core/recovery';
+import type { RequestDoubt } from '@understudy/core/continuity';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { LostCommit } from './pending-commit.ts';
 

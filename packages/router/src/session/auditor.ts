@@ -4,11 +4,11 @@
 import { maxSideEffectLevel, type SideEffectLevel } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import type { ConnectionLoss } from '../continuity/connection-loss.ts';
 import { sessionLockOnReplicaError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import type { ConnectionLoss } from '../recovery/connection-loss.ts';
 import { type ClientRequest, withoutLargeMessages } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
@@ -76,7 +76,7 @@ export class SessionAuditor {
     if (server === 'replica') this.#replicaNeedsAudit = true;
     else if (this.#changedByCode !== 'anything')
       this.#changedByCode = sideEffects === 'settings' ? 'custom-settings' : 'anything';
-    this.#keepForRecovery(request);
+    this.#keepUntilAudit(request);
   }
 
   /**
@@ -89,7 +89,7 @@ export class SessionAuditor {
       return false;
     if (request.effects.some(({ kind }) => kind === 'temporary-object')) return false;
     state.awaitCatalogFor(request, 'audit-deferred');
-    this.#keepForRecovery(request);
+    this.#keepUntilAudit(request);
     return true;
   }
 
@@ -101,7 +101,7 @@ export class SessionAuditor {
     return state.awaitingCatalog.isAuditDue || context.topologyTracker.topology.primary.kind === 'draining';
   }
 
-  #keepForRecovery(request: ClientRequest): void {
+  #keepUntilAudit(request: ClientRequest): void {
     if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS)
       this.#unauditedRequests.push(withoutLargeMessages(request));
   }

@@ -8,12 +8,12 @@ import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { getStandbyClusterSource } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import { SessionContinuity } from '../continuity/session-continuity.ts';
 import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionLoop } from '../frontend/session-components.ts';
 import { type AllComponents } from '../frontend/session-components.ts';
 import { SessionPreamble } from '../frontend/session-preamble.ts';
-import { SessionRecovery } from '../recovery/session-recovery.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
@@ -24,6 +24,7 @@ import { SearchPathTracker } from '../state/search-path.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
+import { CoalescedReader } from './coalesced-read.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
@@ -41,7 +42,6 @@ import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
-import { SharedReader } from './shared-read.ts';
 
 /** How long a read waits for the catalog if going to the primary instead would probably fail its transaction. */
 const SNAPSHOT_CATALOG_WAIT_MS = 2_000;
@@ -51,7 +51,7 @@ export class RequestDispatcher {
   readonly #components: AllComponents;
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #schemaChanges: SessionAuditor['schemaChanges'];
-  readonly #recovery: SessionRecovery;
+  readonly #continuity: SessionContinuity;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #primary: PrimaryDispatcher;
@@ -59,7 +59,7 @@ export class RequestDispatcher {
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
   readonly #keepalive: BackendKeepalive;
   readonly #multiplexedReader: Readonly<MultiplexedReader>;
-  readonly #sharedReader: Readonly<SharedReader>;
+  readonly #coalescedReader: Readonly<CoalescedReader>;
   /** Updated for each request, which is cheaper than a new object. */
   readonly #planContext: { -readonly [Fact in keyof PlanContext]: PlanContext[Fact] };
   readonly #writePredictor = new WritePredictor();
@@ -76,12 +76,12 @@ export class RequestDispatcher {
     const transport = { sendContext, allowsLanes: false, hasSharedLogin: false };
     this.#planContext = { session, ...transport, ...IDLE_ROUTE_CONTEXT };
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
-    const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
-    this.#recovery = new SessionRecovery(components, waiter);
+    const coalescedReader = (this.#coalescedReader = new CoalescedReader(components, loop));
+    this.#continuity = new SessionContinuity(components, waiter);
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.read !== null);
     const preamble = new SessionPreamble(components);
     this.#checkout = new SessionCheckout(components, preamble);
-    this.#sender = new RequestSender(components, waiter, this.#recovery, preamble);
+    this.#sender = new RequestSender(components, waiter, this.#continuity, preamble);
     this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, this.#sender, preamble);
     this.#reads = new ReadDispatcher(
       components,
@@ -89,7 +89,7 @@ export class RequestDispatcher {
       this.#checkout,
       this.#sender,
       multiplexedReader,
-      sharedReader,
+      coalescedReader,
       this.#primary,
     );
     this.#replicaTransaction = new ReplicaTransactionDispatcher(
@@ -121,25 +121,25 @@ export class RequestDispatcher {
 
   /** Call this whenever a request is sent to a server. */
   onSent(request: ClientRequest, route: LastRoute): void {
-    this.#sharedReader.onSent(request, route);
+    this.#coalescedReader.onSent(request, route);
   }
 
   /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
   settle(): boolean {
     if (this.#primary.feedback.command !== null) this.#primary.feedback.settle();
     if (this.#multiplexedReader.read !== null) return false;
-    this.#sharedReader.finishIfEnded();
-    return !this.#sharedReader.isWaiting;
+    this.#coalescedReader.finishIfEnded();
+    return !this.#coalescedReader.isWaiting;
   }
 
   /** Call this if the request cannot be dispatched for now, so that no other session waits for it. */
   postpone(request: ClientRequest): void {
-    if (request === this.#sharedReader.leadingRequest) this.#sharedReader.abandon();
+    if (request === this.#coalescedReader.leadingRequest) this.#coalescedReader.abandon();
   }
 
   /** Fails a read that runs on none of the session's own connections. Returns false if there is none. */
   cancelRead(): boolean {
-    if (this.#sharedReader.cancel()) return true;
+    if (this.#coalescedReader.cancel()) return true;
     const { responder, state } = this.#components;
     // The lane may be running another client's read by now. It stops this one by itself if it is slow.
     const request = this.#multiplexedReader.abandon();
@@ -156,7 +156,7 @@ export class RequestDispatcher {
 
   end(): void {
     this.#multiplexedReader.abandon();
-    this.#sharedReader.abandon();
+    this.#coalescedReader.abandon();
   }
 
   /** The path of a request. Each step either passes the request on, finishes it, or makes it wait. */
@@ -182,9 +182,9 @@ export class RequestDispatcher {
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
     }
 
-    // 3. Whatever was lost with a server is recovered first.
-    const recoveryResult = this.#recovery.intercept(request);
-    if (recoveryResult !== null) return recoveryResult;
+    // 3. Whatever was lost with a server is resolved first.
+    const continuityResult = this.#continuity.intercept(request);
+    if (continuityResult !== null) return continuityResult;
 
     // 4. A new request waits for the earlier responses and the definitions that its route depends on.
     if (progress.sentMessageCount === 0) {

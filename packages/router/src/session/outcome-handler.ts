@@ -1,22 +1,22 @@
 // Handles the outcome of a session's in-flight requests. When a request completes, the handler updates the session
 // state, the statistics and the minimum LSN that later reads must see. It passes the end of a transaction on to
-// `SessionAuditor`, and a lost connection to `recoverFromConnectionLoss`.
+// `SessionAuditor`, and a lost connection to `handleConnectionLoss`.
 
 import { performance } from 'node:perf_hooks';
-import type { UnfinishedWork } from '@understudy/core/recovery';
+import type { UnfinishedWork } from '@understudy/core/continuity';
 import { isKnownToWrite, routeReason } from '@understudy/core/routing';
 import { type SessionEffect, type SideEffectLevel } from '@understudy/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
+import { handleConnectionLoss } from '../continuity/connection-loss.ts';
+import { recordLeadingPrimaryRead } from '../continuity/unnoticed-writes.ts';
 import { type RouterFailure, replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs } from '../lanes/lane-manager.ts';
-import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
-import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
 import { type ClientRequest, invalidateClassification } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
@@ -363,7 +363,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const unaudited = this.auditor.onConnectionLost(lost.length > 0 || state.transaction?.connection === from);
     const cancelReason = this.findReplayCancelReason(from);
     const cancellation = cancelReason === null ? null : replayConflictError(from.member, cancelReason);
-    recoverFromConnectionLoss(this.#components, this.#loop, {
+    handleConnectionLoss(this.#components, this.#loop, {
       from,
       lost,
       retrying,

@@ -29,11 +29,11 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SessionCheckout } from './checkout.ts';
+import type { CoalescedReader } from './coalesced-read.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import type { SharedReader } from './shared-read.ts';
 
 type Components = SessionComponents<
   'context' | 'classifier' | 'catalog' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
@@ -48,7 +48,7 @@ export class ReadDispatcher {
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #multiplexedReader: Readonly<MultiplexedReader>;
-  readonly #sharedReader: Readonly<SharedReader>;
+  readonly #coalescedReader: Readonly<CoalescedReader>;
   readonly #primary: PrimaryDispatcher;
   /** The plan of a read that waits for a fresh replica, and the topology and options that the plan was made for. */
   #keptPlan: RequestPlan | null = null;
@@ -60,7 +60,7 @@ export class ReadDispatcher {
     checkout: SessionCheckout,
     sender: RequestSender,
     multiplexedReader: Readonly<MultiplexedReader>,
-    sharedReader: Readonly<SharedReader>,
+    coalescedReader: Readonly<CoalescedReader>,
     primary: PrimaryDispatcher,
   ) {
     this.#components = components;
@@ -68,7 +68,7 @@ export class ReadDispatcher {
     this.#checkout = checkout;
     this.#sender = sender;
     this.#multiplexedReader = multiplexedReader;
-    this.#sharedReader = sharedReader;
+    this.#coalescedReader = coalescedReader;
     this.#primary = primary;
   }
 
@@ -122,7 +122,7 @@ export class ReadDispatcher {
     const wait = request.progress.beginRead(request.bytes, context.freshness, isPing && !snapshots.isHolding);
 
     if (last !== undefined) return this.#pipeline(plan, level, wait, last.connection);
-    if (plan.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
+    if (plan.mayShare && this.#coalescedReader.enter(request, level) === 'wait') return 'blocked';
     return (
       (backends.replica && this.#sendOnHeldConnection(plan, level, wait, backends.replica)) ??
       this.#chooseServerAndSend(plan, level, wait) ??
@@ -177,7 +177,7 @@ export class ReadDispatcher {
     const { lastMove, preferredReplicaId } = request.progress;
     const batchReplicaId =
       preferredReplicaId ??
-      this.#sharedReader.followersReplicaId ??
+      this.#coalescedReader.followersReplicaId ??
       (lane && context.lanes.getBatchServer(backends.user, lane));
     const nowMs = performance.now();
     const isLong = lane === null && snapshots.isLong(request);

@@ -2,7 +2,7 @@
 // Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
 // transaction on a replica, and for each continuation of a partly sent request.
 
-import { isPrimary } from '@understudy/core/recovery';
+import { isPrimary } from '@understudy/core/continuity';
 import {
   type ConsistencyLevel,
   describeRouteReason,
@@ -15,10 +15,10 @@ import {
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { fetchSnapshot, forceTransactionIntoFailedState } from '../continuity/replay.ts';
 import { transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { fetchSnapshot, forceTransactionIntoFailedState } from '../recovery/replay.ts';
 import { type ClientRequest, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionAuditor } from './auditor.ts';

@@ -8,6 +8,7 @@ import { StatementRefused } from '../backend/errors.ts';
 import { prependStatement, queryInBackground } from '../backend/internal-query.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { requestAddressAndServerRunId, requestTransactionId } from '../backend/transaction-id.ts';
+import type { SessionContinuity } from '../continuity/session-continuity.ts';
 import { RouterFailure } from '../errors.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -15,7 +16,6 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionSpeculation } from '../frontend/session-speculation.ts';
 import { openTransaction } from '../frontend/transaction-opening.ts';
-import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import { type ClientRequest, freeSentMessagesOfOversizedBatch } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames } from '../requests/description/statements.ts';
@@ -58,20 +58,20 @@ export type DispatchResult = 'dispatched' | 'blocked';
 export class RequestSender {
   readonly #components: Components;
   readonly #waiter: Readonly<RequestWaiter>;
-  readonly #recovery: SessionRecovery;
+  readonly #continuity: SessionContinuity;
   readonly #preamble: SessionPreamble;
   readonly speculation: SessionSpeculation;
 
   constructor(
     components: Components,
     waiter: Readonly<RequestWaiter>,
-    recovery: SessionRecovery,
+    continuity: SessionContinuity,
     preamble: SessionPreamble,
   ) {
     this.#preamble = preamble;
     this.#components = components;
     this.#waiter = waiter;
-    this.#recovery = recovery;
+    this.#continuity = continuity;
     this.speculation = new SessionSpeculation(components);
   }
 
@@ -136,7 +136,7 @@ export class RequestSender {
     connection: BackendConnection,
   ): Promise<void> {
     if (step.kind === 'replay')
-      return this.#recovery.replayOnConnection(request, this.#components.state.transaction!, connection);
+      return this.#continuity.replayOnConnection(request, this.#components.state.transaction!, connection);
     if (step.begins) this.#openTransaction(request, connection);
     return this.#validateStatements(request, step.statements, connection);
   }

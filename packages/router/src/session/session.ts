@@ -11,6 +11,8 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
+import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../continuity/replay-trigger.ts';
+import { SessionLossHandler } from '../continuity/session-loss-handler.ts';
 import { internalError, protocolViolationError, RouterFailure, withUnknownOutcome } from '../errors.ts';
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
@@ -28,8 +30,6 @@ import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
 import type { UploadingClient } from '../frontend/upload-gate.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
-import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
-import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
 import {
   type ClientMessage,
   type ClientRequest,

@@ -82,7 +82,7 @@ type TransactionPlace =
   | { readonly kind: 'on-primary'; readonly connection: BackendConnection; readonly id?: string | null }
   /** The router has taken the transaction off its server. A replay opens it again. See `fetchSnapshot`. */
   | { readonly kind: 'detached'; readonly snapshot: Promise<string | null> | null }
-  /** `decideRecovery` decides whether a replay may open the transaction again. */
+  /** `decideContinuity` decides whether a replay may open the transaction again. */
   | { readonly kind: 'lost'; readonly loss: TransactionLoss };
 
 const DEFERRED: TransactionPlace = { kind: 'deferred' };
@@ -137,7 +137,7 @@ class Transaction {
   hasReusedSequenceValues = false;
   /**
    * Set if reads ran on a primary before the first write: the classifier's generation for the first of them, and the
-   * time at which the last one completed (monotonic clock). See `recovery/unnoticed-writes.ts`.
+   * time at which the last one completed (monotonic clock). See `continuity/unnoticed-writes.ts`.
    */
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
   /** True if the transaction may have changed a setting, so that its reads could give other results outside it. */

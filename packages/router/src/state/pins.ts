@@ -2,7 +2,7 @@
 // lock or a LISTEN. A pinned session keeps its connection between transactions. The router infers pins from the SQL.
 // Where that leaves doubt, it runs an audit, which is a query for the session state that the backend holds.
 
-import type { BackendPinReason } from '@understudy/core/recovery';
+import type { BackendPinReason } from '@understudy/core/continuity';
 import type { SessionEffect } from '@understudy/sql';
 import { pinCreatedBy } from '../requests/description/statements.ts';
 

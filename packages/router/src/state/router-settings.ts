@@ -14,7 +14,7 @@ import {
   type RoutePreference,
   type RouterSetting,
   type RouterVariableName,
-  type TransactionRecoveryMode,
+  type TransactionContinuityMode,
 } from '@understudy/sql';
 import type { LocalStatementResult } from '../requests/local-response.ts';
 
@@ -22,8 +22,8 @@ import type { LocalStatementResult } from '../requests/local-response.ts';
 export interface RouterSettings {
   readonly route: RoutePreference;
   readonly consistency: ConsistencyLevelName;
-  /** How much the router does to recover a transaction whose server was lost. */
-  readonly continuity: TransactionRecoveryMode;
+  /** How much the router does to continue a transaction whose server was lost. */
+  readonly continuity: TransactionContinuityMode;
   readonly maxLagMs: number;
 }
 
@@ -104,7 +104,7 @@ export type LoginSettingsResult =
 
 /** Configured defaults for sessions that set nothing themselves. */
 export interface RouterSettingDefaults {
-  readonly continuity: TransactionRecoveryMode;
+  readonly continuity: TransactionContinuityMode;
   readonly consistency: ConsistencyLevelName;
   readonly maxLagMs: number;
   /** The default consistency levels of particular roles and databases, by name. They override `consistency`. */

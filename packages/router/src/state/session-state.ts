@@ -7,7 +7,7 @@
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
 import { performance } from 'node:perf_hooks';
-import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
+import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/continuity';
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
@@ -499,8 +499,8 @@ class State {
     this.#lostTransaction ??= 'unreported';
   }
 
-  /** What every stage of `decideRecovery` knows about the session. */
-  get recoveryFacts(): ConnectionLossFacts['session'] {
+  /** What every stage of `decideContinuity` knows about the session. */
+  get continuityFacts(): ConnectionLossFacts['session'] {
     const { routerSettings, lostState, transaction } = this;
     return {
       continuity: routerSettings.continuity,

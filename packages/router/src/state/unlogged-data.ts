@@ -1,7 +1,7 @@
 // Tracks whether a session has used the rows of unlogged relations, which the primary loses when it crashes or is
 // replaced.
 
-import type { CatalogFinding } from '@understudy/core/recovery';
+import type { CatalogFinding } from '@understudy/core/continuity';
 import type { SqlClassifier, StatementCacheEntry } from '@understudy/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import type { ClientRequest } from '../requests/client-request.ts';

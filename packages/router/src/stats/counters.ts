@@ -24,7 +24,7 @@ export class RouterCounters {
   readonly reads: Map<string, number> = new Map();
   /** The same reads by reason. */
   readonly readRoutes: ReadRouteCounter = new ReadRouteCounter();
-  /** Number of retries and other recovery outcomes by cause, such as `lost`, `given-up` or a replica's SQLSTATE. */
+  /** Number of retries and other outcomes of a loss by cause, such as `lost`, `given-up` or a replica's SQLSTATE. */
   readonly retries: Map<string, number> = new Map();
   writes = 0;
   readonly totals: Record<RouterCounterName, number> = mapRouterCounters(() => 0);

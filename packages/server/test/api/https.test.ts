@@ -11,7 +11,7 @@ import { createFetchWithCa } from '../../src/cli/client/https-fetch.ts';
 import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
-import { loadApiTls, watchApiCertificate } from '../../src/node/api-certificate.ts';
+import { loadApiTls, watchApiCertificate } from '../../src/supervisor/api-certificate.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
 let api: HttpsApiFixture;

@@ -7,7 +7,7 @@ import { parseSettings } from '@understudy/core/schemas';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { createCertificateAuthority } from '../../src/certificates/authority.ts';
 import { loadRouterTls } from '../../src/cluster-dir/tls.ts';
-import { buildClusterAccess, buildProxyOptions } from '../../src/node/proxy-options.ts';
+import { buildClusterAccess, buildProxyOptions } from '../../src/supervisor/proxy-options.ts';
 
 describe("the router's certificate", () => {
   let directory: string;

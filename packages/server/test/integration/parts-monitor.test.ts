@@ -4,8 +4,8 @@ import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { EtcdStore } from '../../../store/src/etcd/store.ts';
 import { threeMembers } from '../../../store/test/fixture.ts';
-import { PartsMonitor } from '../../src/node/parts-monitor.ts';
-import { HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from '../../src/node/router-registry.ts';
+import { PartsMonitor } from '../../src/supervisor/parts-monitor.ts';
+import { HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from '../../src/supervisor/router-registry.ts';
 
 const status = { clients: 0, reads: {}, writes: 0, held: 0 };
 

@@ -7,7 +7,7 @@ import { parse } from 'yaml';
 import { testDirectory } from '../../../store/test/fixture.ts';
 import { grantTraverseAccess } from '../../src/cluster-dir/directory-access.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
-import { resolveListenAddress } from '../../src/node/listen-address.ts';
+import { resolveListenAddress } from '../../src/supervisor/listen-address.ts';
 
 /** An account that is neither root nor the user who runs the tests. */
 const POSTGRES = { name: 'postgres', uid: 65_533, gid: 65_533 };

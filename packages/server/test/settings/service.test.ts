@@ -4,10 +4,10 @@ import { type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { testDirectory, threeMembers } from '../../../store/test/fixture.ts';
 import { createSecrets } from '../../src/cluster-dir/secrets.ts';
-import { runMemberService } from '../../src/node/run-member.ts';
 import { buildMemberSpec, withMemberUpserted } from '../../src/provision/membership.ts';
 import { formatExampleConfig } from '../../src/settings/example.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../src/settings/service.ts';
+import { runMemberService } from '../../src/supervisor/run-member.ts';
 
 const MINIMAL = 'name: n1\nsecrets: secrets.json\netcd: { endpoints: ["http://10.0.0.1:2379"] }\n';
 

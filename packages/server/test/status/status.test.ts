@@ -11,10 +11,10 @@ import { describe, expect, test } from 'vitest';
 import { makeReport, threeMembers } from '../../../store/test/fixture.ts';
 import { checkHealth } from '../../src/api/health.ts';
 import type { RouterStatus } from '../../src/api/types.ts';
-import { STARTING_ROUTER_STATUS } from '../../src/node/processes/proxy-process.ts';
-import { RouterRegistry } from '../../src/node/router-registry.ts';
 import { buildStatusDocument } from '../../src/status/status.ts';
 import type { ClusterParts, StoreContact } from '../../src/status/status-inputs.ts';
+import { STARTING_ROUTER_STATUS } from '../../src/supervisor/processes/proxy-process.ts';
+import { RouterRegistry } from '../../src/supervisor/router-registry.ts';
 
 const RULE: QuorumRule = {
   term: 1,

@@ -18,7 +18,7 @@ export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong'
  *   succeeded.
  * - `off`: the router does neither.
  */
-export type TransactionRecoveryMode = 'on' | 'commits' | 'off';
+export type TransactionContinuityMode = 'on' | 'commits' | 'off';
 
 /**
  * A router setting with its new value, from `SET understudy.… = …`. A null value resets the setting to the session's
@@ -27,7 +27,7 @@ export type TransactionRecoveryMode = 'on' | 'commits' | 'off';
 export type RouterSetting =
   | { readonly name: 'route'; readonly value: RoutePreference | null }
   | { readonly name: 'consistency'; readonly value: ConsistencyLevelName | null }
-  | { readonly name: 'continuity'; readonly value: TransactionRecoveryMode | null }
+  | { readonly name: 'continuity'; readonly value: TransactionContinuityMode | null }
   | { readonly name: 'max_lag_ms'; readonly value: number | null }
   | { readonly name: 'token'; readonly value: string | null };
 
@@ -61,7 +61,7 @@ const CONSISTENCY_LEVEL_NAMES: readonly string[] = [
   'session',
   'strong',
 ] satisfies ConsistencyLevelName[];
-const RECOVERY_MODES: readonly string[] = ['on', 'commits', 'off'] satisfies TransactionRecoveryMode[];
+const RECOVERY_MODES: readonly string[] = ['on', 'commits', 'off'] satisfies TransactionContinuityMode[];
 const SHOW_VARIABLES: readonly string[] = [
   'route',
   'consistency',
@@ -89,9 +89,9 @@ export function parseConsistencyLevelName(text: string): ConsistencyLevelName | 
 }
 
 /** Parses a value of `understudy.continuity`, ignoring case. Returns null if it is invalid. */
-export function parseTransactionRecoveryMode(text: string): TransactionRecoveryMode | null {
+export function parseTransactionRecoveryMode(text: string): TransactionContinuityMode | null {
   const lowercase = text.toLowerCase();
-  return RECOVERY_MODES.includes(lowercase) ? (lowercase as TransactionRecoveryMode) : null;
+  return RECOVERY_MODES.includes(lowercase) ? (lowercase as TransactionContinuityMode) : null;
 }
 
 /** Returns the command for `SET understudy.<name> = <values>`. */

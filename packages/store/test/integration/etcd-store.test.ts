@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import { EtcdCluster } from '../../../../test/support/etcd-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
-import { parseRemoteEvent } from '../../../server/src/node/proxy-messages.ts';
+import { parseRemoteEvent } from '../../../server/src/supervisor/proxy-messages.ts';
 import { EtcdGateway } from '../../src/etcd/gateway.ts';
 import { EtcdStore, type EtcdStoreOptions } from '../../src/etcd/store.ts';
 import { encodeEtcdValue, toBase64 } from '../../src/etcd/values.ts';

@@ -1,6 +1,6 @@
 // Predicates on single statements and their effects on the session.
 
-import { type BackendPinReason } from '@understudy/core/recovery';
+import { type BackendPinReason } from '@understudy/core/continuity';
 import { type SessionEffect, type Statement } from '@understudy/sql';
 import { affectsNameResolution } from '../../backend/settings-set.ts';
 import { type ClientRequest, getSettingNames } from '../client-request.ts';

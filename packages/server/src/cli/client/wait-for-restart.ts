@@ -4,7 +4,7 @@ import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/clu
 import { sleep } from '@understudy/os';
 import { isProcessAlive } from '../../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
+import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../supervisor/stall-timeout.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from './connection-info.ts';
 import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';

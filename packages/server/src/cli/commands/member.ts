@@ -2,8 +2,8 @@
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { explainDeniedAccess } from '@understudy/os';
-import { runMemberService } from '../../node/run-member.ts';
 import { type ServiceSettings } from '../../settings/service.ts';
+import { runMemberService } from '../../supervisor/run-member.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createServiceContext, loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 

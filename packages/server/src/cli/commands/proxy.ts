@@ -6,11 +6,15 @@ import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@unde
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { registerProxy } from '../../cluster-dir/running-proxies.ts';
 import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
-import { keepCertificateRenewed } from '../../node/certificate-renewal.ts';
-import { openClusterSource } from '../../node/cluster-source.ts';
-import { openExternalSource } from '../../node/external-source.ts';
-import { runProxy } from '../../node/run-proxy.ts';
-import { type ActivatedSocket, takeActivatedSocket, withActivatedSocketAddress } from '../../node/socket-activation.ts';
+import { keepCertificateRenewed } from '../../supervisor/certificate-renewal.ts';
+import { openClusterSource } from '../../supervisor/cluster-source.ts';
+import { openExternalSource } from '../../supervisor/external-source.ts';
+import { runProxy } from '../../supervisor/run-proxy.ts';
+import {
+  type ActivatedSocket,
+  takeActivatedSocket,
+  withActivatedSocketAddress,
+} from '../../supervisor/socket-activation.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import {
   type ExternalServers,

@@ -2,8 +2,8 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeOutputInBackground } from '../../log/background-writer.ts';
-import { type ServiceContext } from '../../node/member-service.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../settings/service.ts';
+import { type ServiceContext } from '../../supervisor/member-service.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { createTerminalLog } from '../output/terminal-log.ts';
 import { packageVersion } from '../package-version.ts';

@@ -9,7 +9,7 @@ import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, 
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { readImportStatus } from '../../cluster-dir/import-status.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
-import { buildSupervisorEnvironment } from '../../node/processes/environment.ts';
+import { buildSupervisorEnvironment } from '../../supervisor/processes/environment.ts';
 import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { toImportStatusDocument } from '../output/import-view.ts';

@@ -13,8 +13,8 @@ import { EtcdStore, type EtcdStoreOptions } from '../../../../store/src/etcd/sto
 import { toBase64 } from '../../../../store/src/etcd/values.ts';
 import { createInitialState, createMemberSpec, durabilityFromSettings } from '../../../src/cluster-dir/members.ts';
 import { generateMachineDirectories } from '../../../src/machine/prepare-machines.ts';
-import { ROUTERS_TOPIC } from '../../../src/node/router-registry.ts';
 import { loadServiceSettings } from '../../../src/settings/service.ts';
+import { ROUTERS_TOPIC } from '../../../src/supervisor/router-registry.ts';
 
 const [ETCD, MEMBER, PROXY] = ['127.0.0.1', 'member', 'proxy'];
 

@@ -8,7 +8,7 @@ import { existsSync } from '@understudy/os/fs';
 import { toErrorResponse } from '../../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../../cluster-dir/import-cutover-file.ts';
 import { readImportStatus, summarizeImport } from '../../../cluster-dir/import-status.ts';
-import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../../node/stall-timeout.ts';
+import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../../supervisor/stall-timeout.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../../client/connection-info.ts';
 import { printPlan } from '../../client/run-operation.ts';

@@ -6,7 +6,7 @@ import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/clu
 import { isCancellable } from '@understudy/core/failover';
 import { pollUntil, sleep } from '@understudy/os';
 import type { MajorUpgradeStatus, MemberStatus, StatusDocument } from '../../../api/types.ts';
-import { StallTimeout } from '../../../node/stall-timeout.ts';
+import { StallTimeout } from '../../../supervisor/stall-timeout.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { buildUpgradeOperation } from '../../client/operations.ts';
 import { type OperationCliOptions, printPlan, runOperation } from '../../client/run-operation.ts';

@@ -1,0 +1,16 @@
+import { expect, it } from 'vitest';
+import { buildChildEnvironment, buildSupervisorEnvironment } from '../../../src/supervisor/processes/environment.ts';
+
+const THRESHOLD = { MALLOC_MMAP_THRESHOLD_: '131072' };
+const CERTIFICATES = { NODE_EXTRA_CA_CERTS: 'ca.pem' };
+
+it.each([
+  ['agent/main', CERTIFICATES, { ...THRESHOLD, MALLOC_ARENA_MAX: '1', UV_THREADPOOL_SIZE: '16' }],
+  ['proxy/main', CERTIFICATES, THRESHOLD],
+  ['archive/main', CERTIFICATES, CERTIFICATES],
+  ['agent/main', { MALLOC_ARENA_MAX: '4' }, { ...THRESHOLD, MALLOC_ARENA_MAX: '4', UV_THREADPOOL_SIZE: '16' }],
+  ['archive/main', { MALLOC_ARENA_MAX: '4' }, { MALLOC_ARENA_MAX: '4' }],
+])('%s of a user with %o gets %o, from a supervisor in the foreground or detached', (program, user, expected) => {
+  expect(buildChildEnvironment(program, user)).toEqual(expected);
+  expect(buildChildEnvironment(program, buildSupervisorEnvironment(user))).toEqual(expected);
+});
