@@ -52,8 +52,7 @@ export { toStartupFailure } from './frontend/session-startup.ts';
 export { type RouterOptions } from './options.ts';
 export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
-  LOGIN_PROFILE_COLUMNS,
-  LOGIN_PROFILE_JOIN,
+  buildLoginProfileQuery,
   type LoginProfile,
   parseLoginProfile,
   UNKNOWN_LOGIN_PROFILE,

@@ -7,11 +7,10 @@ import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { getServerKey } from '@understudy/core/routing';
 import type { BackendConnection, ClientIdentity, ServerAddress } from '@understudy/router';
 import {
+  buildLoginProfileQuery,
   connectAsRouterRole,
   IS_USER_SECRET_TRUSTED_SQL,
   isLoginRevoked,
-  LOGIN_PROFILE_COLUMNS,
-  LOGIN_PROFILE_JOIN,
   type LoginProfile,
   PreparedInternalQuery,
   parseLoginProfile,
@@ -29,10 +28,13 @@ import { deriveVerifierWithServerSalt, isPasswordRejected } from './derive-verif
  * null. NOLOGIN is left for the server to report. As in PostgreSQL, CONNECTION LIMIT does not apply to superusers.
  */
 const verifierQuery = (verifier: string, validUntil: string, roles: string): PreparedInternalQuery =>
-  new PreparedInternalQuery(`SELECT
-      CASE WHEN ${validUntil} IS NULL OR ${validUntil} OPERATOR(pg_catalog.>) pg_catalog.now() THEN ${verifier}::pg_catalog.text END,
-      CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
-    FROM ${roles} AS r ${LOGIN_PROFILE_JOIN}`);
+  new PreparedInternalQuery(
+    buildLoginProfileQuery(
+      `CASE WHEN ${validUntil} IS NULL OR ${validUntil} OPERATOR(pg_catalog.>) pg_catalog.now() THEN ${verifier}::pg_catalog.text END,
+       CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END`,
+      roles,
+    ),
+  );
 
 const QUERIES = {
   /** Calls a SECURITY DEFINER function that has a fixed search_path. */
@@ -50,9 +52,7 @@ const QUERIES = {
   ),
   member: verifierQuery('r.rolpassword', 'r.rolvaliduntil', 'pg_catalog.pg_authid'),
   isFunctionTrusted: new PreparedInternalQuery(IS_USER_SECRET_TRUSTED_SQL),
-  profile: new PreparedInternalQuery(
-    `SELECT ${LOGIN_PROFILE_COLUMNS} FROM pg_catalog.pg_roles AS r ${LOGIN_PROFILE_JOIN}`,
-  ),
+  profile: new PreparedInternalQuery(buildLoginProfileQuery()),
   groups: new PreparedInternalQuery(`WITH RECURSIVE g(oid) AS (
       SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name
       UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)

@@ -55,22 +55,13 @@ const ROUTER_SETTING_PREFIX = 'understudy.';
 const DATE_STYLE_PREFIX = 'DateStyle=';
 
 /**
- * Follows `FROM pg_roles AS r` in a query for {@link LOGIN_PROFILE_COLUMNS}. `$1` is the role's name, and `$2` the
- * database's. Before PostgreSQL 17, pg_database has no `dathasloginevt`, and the name refers to the outer column.
- */
-export const LOGIN_PROFILE_JOIN: string = `CROSS JOIN (SELECT false AS dathasloginevt) AS absent
-  LEFT JOIN LATERAL (SELECT oid, datallowconn, dathasloginevt FROM pg_catalog.pg_database
-    WHERE datname OPERATOR(pg_catalog.=) $2::pg_catalog.name) AS d ON true
-  WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name`;
-
-/**
  * The select list that {@link parseLoginProfile} parses. The columns need no special privileges. Every login runs it,
  * and most of the cost is the start of each plan node, so it reads each catalog once and neither sorts nor aggregates.
  *
  * The signature leaves out role membership, most role attributes and the configuration file. Changes to those also
  * reach running sessions, so they need no new connection.
  */
-export const LOGIN_PROFILE_COLUMNS: string = `
+const LOGIN_PROFILE_COLUMNS = `
   pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
     CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END),
@@ -88,6 +79,20 @@ export const LOGIN_PROFILE_COLUMNS: string = `
         WHERE c OPERATOR(pg_catalog.^@) ANY ('{${ROUTER_SETTING_PREFIX},${DATE_STYLE_PREFIX}}')))
     FROM pg_catalog.pg_db_role_setting AS s
     WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])))`;
+
+/**
+ * Returns the query for the profile of the role `$1` in the database `$2`. Before PostgreSQL 17, pg_database has no
+ * `dathasloginevt`, and the name refers to the outer column.
+ *
+ * @param firstColumns Further columns, which may refer to the role as `r`.
+ * @param roles FROM items that end with pg_roles or pg_authid.
+ */
+export const buildLoginProfileQuery = (firstColumns = 'true', roles = 'pg_catalog.pg_roles'): string =>
+  `SELECT ${firstColumns}, ${LOGIN_PROFILE_COLUMNS}
+   FROM ${roles} AS r CROSS JOIN (SELECT false AS dathasloginevt) AS absent
+     LEFT JOIN LATERAL (SELECT oid, datallowconn, dathasloginevt FROM pg_catalog.pg_database
+       WHERE datname OPERATOR(pg_catalog.=) $2::pg_catalog.name) AS d ON true
+   WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name`;
 
 /** A row of pg_db_role_setting. An OID of '0' stands for all. Other entries may be secret, or in another encoding. */
 type StoredSettings = readonly [roleOid: string, databaseOid: string, hash: string, entries: readonly string[]];

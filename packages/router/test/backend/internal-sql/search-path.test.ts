@@ -17,6 +17,8 @@ const WITH_FIXED_PATH = [
   // postgres/src/client/connection.ts sets it.
   'postgres/',
   'server/',
+  'agent/',
+  'archive/',
   // pool/internal-connection.ts sets it.
   'core/src/activity/',
   'sql/src/catalog/',
