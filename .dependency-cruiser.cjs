@@ -70,7 +70,7 @@ module.exports = {
     forbid('pure-code-has-no-node-modules', '^packages/(core|sql)/src/', { dependencyTypes: ['core'] }),
     forbid('pure-code-depends-on-zod-only', '^packages/(core|sql)/src/', {
       path: 'node_modules',
-      pathNot: 'node_modules/zod/',
+      pathNot: 'node_modules/(zod|@pgsql/types)/',
     }),
     // Under root, node:fs would follow the links that PostgreSQL's account has planted (os/src/root/confine.ts).
     forbid('files-are-accessed-through-os/fs', '^packages/(?!os/src/(root/|fs[.]ts|account[.]ts))[^/]+/src/', {

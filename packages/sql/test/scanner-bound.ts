@@ -22,7 +22,7 @@ function list(references: StatementReferences): string[] {
     ...label('field', references.fieldNames),
     ...label('indirection', references.indirectionNames),
     ...(references.hasReturning ? ['returning'] : []),
-    ...(references.writeReason?.code === 'select-into' ? ['a new table'] : []),
+    ...(references.writingClauses.has('select-into') ? ['a new table'] : []),
   ];
 }
 

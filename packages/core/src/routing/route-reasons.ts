@@ -181,6 +181,9 @@ export const routeReason = (code: RouteReasonCode, detail = ''): RouteReason => 
 export const isClassificationCode = (code: RouteReasonCode): code is ClassificationReasonCode =>
   !(code in ROUTE_REASONS);
 
+/** True if the reason describes one statement's text, and so cannot explain the route of another. */
+export const isReasonOfText = ({ code }: RouteReason): boolean => isClassificationCode(code);
+
 const REVIEW_FUNCTION = 'If the function changes nothing, list it in routing.allowFunctions.';
 const REVIEW_DEFINITION =
   'Remove the dependency from the definition. A function that changes nothing can be listed in routing.allowFunctions.';

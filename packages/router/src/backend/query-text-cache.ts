@@ -212,7 +212,7 @@ export class QueryTextCache {
     let entry = this.#storage.find(this.#partition, hash, chunk, start, end);
     if (entry === null) {
       entry = this.#createEntry(chunk, start, textEnd, end, hash);
-      if (entry.classification.parsed.reason.code !== 'parser-failed')
+      if (!entry.classification.parsed.statements[0]?.facts.has('provisional'))
         this.#storage.add(this.#partition, hash, entry.textAndParameterTypes, entry, estimateTextBytes(entry));
     } else if (entry.classification.catalogGeneration !== this.#classifier.generation)
       this.#classifier.reclassifyIfStale(entry.classification);
@@ -350,15 +350,8 @@ export function isWorthPreparing(text: CachedQueryText): boolean {
   const { statements } = text.classification.parsed;
   const statement = statements.length === 1 ? statements[0] : undefined;
   if (statement === undefined) return false;
-  if (statement.kind === 'read') return statement.reason.code !== 'explain-read';
-  return statement.kind === 'write' && DML_REASON_CODES.has(statement.reason.code);
+  const { kind, type, facts } = statement;
+  return kind === 'read'
+    ? type === 'select'
+    : kind === 'write' && (facts.has('modifies-rows') || facts.has('locks-rows'));
 }
-
-const DML_REASON_CODES: ReadonlySet<string> = new Set([
-  'insert',
-  'update',
-  'delete',
-  'merge',
-  'writing-cte',
-  'row-lock',
-]);

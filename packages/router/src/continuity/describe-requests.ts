@@ -19,7 +19,7 @@ export function describeLostRequests(
     mayHaveWritten ||=
       describeRequest(request).mayWrite ||
       describeRequest(request).mayWriteDespiteClassification ||
-      request.statements.some(({ reason }) => reason.code === 'two-phase-commit');
+      request.statements.some(({ type }) => type === 'two-phase-commit');
     return {
       statusBefore,
       statusAfter,

@@ -194,7 +194,7 @@ export class SessionLossHandler {
   #mayTakeSessionLocks(requests: readonly ClientRequest[]): boolean {
     const { catalog } = this.#components;
     const runsCodeOutsideCatalog = ({ kind, statements }: ClientRequest): boolean =>
-      kind === 'function' || statements.some(({ kind, reason }) => kind === 'unknown' || reason.code === 'do-block');
+      kind === 'function' || statements.some(({ kind, type }) => kind === 'unknown' || type === 'do-block');
     return (
       catalog.isStale || catalog.lookup.snapshot?.mayTakeSessionLocks !== false || requests.some(runsCodeOutsideCatalog)
     );

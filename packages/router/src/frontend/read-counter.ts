@@ -4,11 +4,10 @@
 import {
   isClassificationCode,
   isCountedAsRead,
-  isKnownToWrite,
   type RouteReason,
   type RouteReasonCode,
 } from '@understudy/core/routing';
-import { isEndOfTransaction, isReplicaReadReason, type Statement, type StatementCacheEntry } from '@understudy/sql';
+import { isEndOfTransaction, type Statement, type StatementCacheEntry } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -71,7 +70,7 @@ export class SessionReadCounter {
     const statement = text.parsed.statements[index]!;
     this.#stats.readRoutes.statements[from.role] += 1;
     if (from.role === 'primary')
-      this.#hasWritten = !isEndOfTransaction(statement) && (this.#hasWritten || isKnownToWrite(statement));
+      this.#hasWritten = !isEndOfTransaction(statement) && (this.#hasWritten || statement.facts.has('writes'));
     if (!isCountedAsRead(statement)) return;
     if (from.role === 'replica') return this.#stats.countRead(from.member, 'fresh-replica');
     const code = this.#findReasonForPrimary(text, statement, reason);
@@ -91,7 +90,8 @@ export class SessionReadCounter {
     if (this.#hasWritten) return 'write-transaction';
     if (this.#state.routerSettings.route === 'primary') return 'asked-for-primary';
     if (parsed.hints.route === 'primary' || this.#state.transaction?.hints.route === 'primary') return 'hint-primary';
-    if (parsed.destination !== 'replica' && !isReplicaReadReason(statement.reason)) return statement.reason.code;
+    if (parsed.destination !== 'replica' && (statement.kind !== 'read' || statement.facts.has('needs-primary')))
+      return statement.reason.code;
     return isClassificationCode(code) ? 'sent-with-others' : code;
   }
 }

@@ -25,7 +25,7 @@ export function canOpenInPreamble(state: SessionState, request: ClientRequest): 
   );
 }
 
-const SNAPSHOT_TAKING_REASONS: ReadonlySet<string> = new Set(['read', 'insert', 'update', 'delete', 'row-lock']);
+const SNAPSHOT_TAKING_TYPES: ReadonlySet<string> = new Set(['select', 'insert', 'update', 'delete']);
 
 /** Queues the statements. `extendPreamble` is called only if there are any that may fail. */
 export function openTransaction(
@@ -51,7 +51,7 @@ export function openTransaction(
     connection.statementCache.invalidateUnnamedPortal();
   }
   // After the transaction's standalone reads, SET TRANSACTION must fail as it does after any query.
-  if (transaction.hasRunQuery && !SNAPSHOT_TAKING_REASONS.has(request.statements[0]?.reason.code ?? ''))
+  if (transaction.hasRunQuery && !SNAPSHOT_TAKING_TYPES.has(request.statements[0]?.type ?? ''))
     prependStatement(connection, 'SELECT WHERE false');
   transaction.becomeOpen(connection);
 }

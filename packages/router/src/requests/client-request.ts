@@ -332,15 +332,6 @@ export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
 /**
- * Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a
- * function or relation (its classification `reason.code` then ends in `-leads`). Apart from triggers, only such
- * statements can have arbitrary effects.
- */
-export function runsUserCode({ reason }: Statement): boolean {
-  return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
-}
-
-/**
  * Returns the statements that the request parses, describes or executes, in order. A statement may appear several
  * times.
  */

@@ -12,7 +12,7 @@ const MAX_OPEN_READS = 100;
 const isReadOrCursorCommand = ({ parsed }: StatementCacheEntry): boolean =>
   isPlainRead(parsed) ||
   (parsed.sideEffects === 'nothing' &&
-    parsed.statements.every(({ reason }) => reason.code === 'cursor') &&
+    parsed.statements.every(({ type }) => type === 'cursor') &&
     parsed.effects.every(({ kind }) => kind.endsWith('-cursor')));
 
 /**

@@ -47,7 +47,7 @@ const keepsPortal = (execute: ClientMessage): boolean =>
 /** Returns true for the utility commands that are known to have no result columns and to infer no parameter types. */
 export const returnsNoRows = (statement: Statement): boolean =>
   statement.kind === 'session'
-    ? statement.effect.kind !== 'execute' && statement.reason.code !== 'cursor'
+    ? statement.effect.kind !== 'execute' && statement.type !== 'cursor'
     : statement.kind === 'transaction' || statement.kind === 'copy';
 
 /** Returns the kind of portals that the request leaves open, if it succeeds. */

@@ -81,7 +81,7 @@ const KINDS_ANALYZED_AT_PARSE: ReadonlySet<string> = new Set(['read', 'write', '
  */
 const needsParseAnalysis = (statement: Statement): boolean =>
   KINDS_ANALYZED_AT_PARSE.has(statement.kind) ||
-  statement.reason.code === 'explain-write' ||
+  statement.type === 'explain' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
 /** Sends the client's Parse to the backend. */

@@ -420,7 +420,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
    * new parser, so that a failure on one client's statement does not change how other clients' statements are handled.
    */
   #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void>): boolean {
-    if (parsed.reason.code !== 'parser-failed') return false;
+    if (!parsed.statements[0]?.facts.has('provisional')) return false;
     this.#deferUntil(replacement);
     return true;
   }
@@ -663,9 +663,11 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
 /** Returns false if the SQL cannot start COPY FROM STDIN. */
 function mayCopyIn({ parsed, fingerprint }: StatementCacheEntry): boolean {
-  // The fingerprint has every keyword, and no grammar starts a COPY without that one.
-  if (parsed.reason.code === 'unparsable') return Buffer.from(fingerprint).includes('copy');
-  for (const { kind, reason } of parsed.statements) if (reason.code === 'copy-in' || kind === 'unknown') return true;
+  for (const statement of parsed.statements) {
+    // The fingerprint has every keyword, and no grammar starts a COPY without that one.
+    if (statement.type === 'unparsable') return Buffer.from(fingerprint).includes('copy');
+    if (statement.kind === 'unknown' || (statement.kind === 'copy' && statement.direction === 'in')) return true;
+  }
   return false;
 }
 

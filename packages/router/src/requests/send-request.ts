@@ -118,7 +118,7 @@ const isStatefulDoBlock = ({ sideEffects, statements }: ParsedQuery): boolean =>
   sideEffects !== 'nothing' && statements.some(isDoBlock);
 
 /** True if the statement is a DO block. */
-export const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
+export const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
 
 /** Returns the settings that the functions which the request can reach may set, also for a transaction or a call. */
 export const listSettingsSetByCode = (
@@ -159,7 +159,7 @@ export function recordEffectsOnConnection(
     }
     if (effect.kind === 'temporary-object') statementCache.recordChange('temporary-objects');
   }
-  for (const { reason } of statements) if (reason.code === 'ddl') statementCache.recordChange('name-resolution');
+  for (const { type } of statements) if (type === 'ddl') statementCache.recordChange('name-resolution');
 }
 
 function sendMessage(message: ClientMessage, target: RequestOnConnection): void {

@@ -16,10 +16,9 @@ const REFUSAL_TIMEOUT_MS = 1_000;
 
 /** Call this when a request is about to be sent. */
 export function makeWayForDatabaseCommands(components: Components, request: ClientRequest): void {
-  for (const { reason } of request.statements) {
-    if (reason.code !== 'whole-database') continue;
+  for (const { type, subject: target } of request.statements) {
+    if (type !== 'whole-database') continue;
     const { context, database, backends, inFlight } = components;
-    const target = reason.detail;
     if (context.databases.mayManageDatabase(database, backends.user.identity.user, target))
       closeConnectionsTo(context, target);
     // The cached catalog may not show a privilege that was granted a moment ago.
@@ -34,8 +33,8 @@ export function makeWayForDatabaseCommands(components: Components, request: Clie
  * Call this for each statement that has succeeded. Connections to replicas do not block a command, and would otherwise
  * stay in a database that has been renamed.
  */
-export function afterDatabaseCommand(context: SessionContext, { reason }: Statement): void {
-  if (reason.code === 'whole-database') closeConnectionsTo(context, reason.detail);
+export function afterDatabaseCommand(context: SessionContext, { type, subject }: Statement): void {
+  if (type === 'whole-database') closeConnectionsTo(context, subject);
 }
 
 function closeConnectionsTo({ pools, databases, peers }: SessionContext, database: string): void {

@@ -4,7 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { UnfinishedWork } from '@understudy/core/continuity';
-import { isKnownToWrite, routeReason } from '@understudy/core/routing';
+import { routeReason } from '@understudy/core/routing';
 import { type SessionEffect, type SideEffectLevel } from '@understudy/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -265,13 +265,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
       // Otherwise a client that saves rows without a pause would never leave its connection to others.
       if (backends.mustYieldConnection(connection)) sequenceHold.end();
     }
-    const mayDraw = readsValue ? request.statements.some(isKnownToWrite) : mayWrite;
+    const mayDraw = readsValue ? request.statements.some(({ facts }) => facts.has('writes')) : mayWrite;
     if (mayDraw && !failed && request.executedTexts.length > 0)
       sequenceHold.onWrite(
         request.executedTexts.at(-1)!.runStats,
         !readsValue &&
           request.statements.every(
-            ({ kind, reason }) => kind === 'transaction' || reason.code === 'update' || reason.code === 'delete',
+            ({ kind, type }) => kind === 'transaction' || type === 'update' || type === 'delete',
           ),
         performance.now(),
       );

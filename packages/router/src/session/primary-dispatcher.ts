@@ -76,8 +76,7 @@ export class PrimaryDispatcher {
     const { topologyTracker, primaryDrain } = this.#components.context;
     const { primary } = topologyTracker.topology;
     if (primary.kind !== 'draining') return primary.kind === 'open' ? primary.server : null;
-    if (request.effects.some(createsPin) || request.statements.some(({ reason }) => reason.code === 'maintenance'))
-      return null;
+    if (request.effects.some(createsPin) || request.statements.some(({ type }) => type === 'maintenance')) return null;
     return primaryDrain.admits(this.#getKind(request, describeRequest(request)), request.arrivedAtMs)
       ? primary.server
       : null;

@@ -32,7 +32,7 @@ export class SchemaChangeTracker {
   readonly #pending = new PendingDdl();
   /** A change that the last request may have committed. The client gets its ReadyForQuery after {@link confirm}. */
   unconfirmed: SchemaChange | null = null;
-  /** The state of a function with `definesHiddenState` that the session has defined, and that no poll has read. */
+  /** The state of a function of the level `hidden-state` that the session has defined, and that no poll has read. */
   #unreadFunction: 'none' | 'defined' | 'may-have-run' = 'none';
   /** When the session last reported a change (monotonic clock), or null if it never has. */
   #announcedAtMs: number | null = null;
@@ -68,12 +68,12 @@ export class SchemaChangeTracker {
     if (this.#unreadFunction !== 'none' && statusBefore === 'I' && state.awaitingCatalog === null && !catalog.isStale)
       this.#unreadFunction = 'none';
     for (const statement of request.statements) {
-      const ddl = statement.kind === 'write' && statement.reason.code === 'ddl' ? statement : null;
+      const { kind, type, facts, catalogChange } = statement;
       if (this.#unreadFunction === 'may-have-run') {
-        if (ddl?.mayRemoveCode || (isRollbackOrRollbackTo(statement) && this.followsOwnDefinition(request)))
+        if (facts.has('may-remove-code') || (isRollbackOrRollbackTo(statement) && this.followsOwnDefinition(request)))
           return true;
-      } else if (ddl?.definesHiddenState) this.#unreadFunction = 'defined';
-      else if (this.#unreadFunction === 'defined' && ddl === null && statement.kind !== 'transaction')
+      } else if (catalogChange === 'hidden-state') this.#unreadFunction = 'defined';
+      else if (this.#unreadFunction === 'defined' && type !== 'ddl' && kind !== 'transaction')
         this.#unreadFunction = 'may-have-run';
     }
     return failed && this.#unreadFunction === 'may-have-run' && this.followsOwnDefinition(request);

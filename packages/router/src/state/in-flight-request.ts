@@ -202,6 +202,6 @@ export function hasFailedInParseAnalysis({ request, bytes }: InFlightRequest, { 
     bytes === 0 &&
     others?.has(POSITION_FIELD) === true &&
     !others.has(CONTEXT_FIELD) &&
-    request.statements[0]?.reason.code !== 'ddl'
+    request.statements[0]?.type !== 'ddl'
   );
 }

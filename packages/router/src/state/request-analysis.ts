@@ -106,9 +106,7 @@ const mayRunCode = (query: ParsedQuery): boolean =>
   !query.onlySetsConstants &&
   !isUnknown(query) &&
   (listUserFunctions(query).length > 0 ||
-    query.statements.some(
-      ({ kind, reason }) => kind !== 'transaction' && reason.code !== 'ddl' && reason.code !== 'whole-database',
-    ));
+    query.statements.some(({ kind, type }) => kind !== 'transaction' && type !== 'ddl' && type !== 'whole-database'));
 
 const listMissingNames = ({ unloggedData }: ParsedQuery): readonly string[] => unloggedData.unknownNames;
 
@@ -204,7 +202,7 @@ export class RequestsAwaitingCatalog {
   /** True if a text itself calls a user-defined function, or has a DO block. */
   get callsUserCode(): boolean {
     const calls = ({ parsed }: StatementCacheEntry): boolean =>
-      listUserFunctions(parsed).length > 0 || parsed.statements.some(({ reason }) => reason.code === 'do-block');
+      listUserFunctions(parsed).length > 0 || parsed.statements.some(({ type }) => type === 'do-block');
     return this.#hasFurtherTexts || [...this.#texts.keys()].some(calls);
   }
 

@@ -138,7 +138,7 @@ export function mayResetStartupSettingsIndirectly(
 /** A text that the grammar rejects is left out, because the server nearly always rejects it too. */
 const mayHideReset = (statement: Statement): boolean =>
   isDoBlock(statement) ||
-  (statement.kind === 'unknown' && statement.reason.code !== 'unparsable' && !statement.resets?.isComplete);
+  (statement.kind === 'unknown' && statement.type !== 'unparsable' && !statement.resets?.isComplete);
 
 const hasResets = (statement: Statement): boolean =>
   statement.kind === 'unknown' && Boolean(statement.resets?.commands.length);

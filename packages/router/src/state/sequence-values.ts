@@ -32,8 +32,7 @@ export function mayReturnSequenceValues({
     !runsUnknownSql &&
     executedTexts.length === expectedCount &&
     statements.length === expectedCount &&
-    last?.kind === 'write' &&
-    last.reason.code === 'insert'
+    last?.type === 'insert'
   );
 }
 

@@ -30,12 +30,7 @@ import {
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type RouterFailure, sessionStateLostError } from '../errors.ts';
-import {
-  type ClientRequest,
-  getHints,
-  isConfinedToFailedTransaction,
-  runsUserCode,
-} from '../requests/client-request.ts';
+import { type ClientRequest, getHints, isConfinedToFailedTransaction } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
 import type { RequestDescription } from '../requests/description/request-description.ts';
@@ -412,9 +407,9 @@ class State {
       this.pins.add('settings that cannot be known');
     if (sideEffects !== 'nothing') this.applySideEffects(sideEffects, request.statements);
     for (const statement of request.statements)
-      if (statement.reason.code === 'ddl' && this.#mayChangeTemporaryObjects(request))
+      if (statement.type === 'ddl' && this.#mayChangeTemporaryObjects(request))
         this.pins.requireAudit(['temporary objects']);
-      else if (this.pins.isPinned && runsUserCode(statement)) this.pins.doubt(this.pins.reasons);
+      else if (this.pins.isPinned && statement.facts.has('runs-user-code')) this.pins.doubt(this.pins.reasons);
     if (status !== 'I' && !endsTransaction && !inFlight.hasCommitTag) return false;
     this.pins.recordTransactionEnd('unknown');
     const committed =

@@ -38,10 +38,10 @@ export class UnloggedDataTracker {
   ): void {
     if (this.#unverifiedTexts !== null && !catalog.isStale) this.verify(classifier, catalog, hasUncommittedWrites);
     for (const text of executedTexts) {
-      const { unloggedData, reason, statements } = text.parsed;
+      const { unloggedData, statements } = text.parsed;
       this.#isUsed ||= unloggedData.isUsed;
       if (this.#isUsed) return;
-      const isOnlyDdl = reason.code === 'ddl' && statements.length === 1;
+      const isOnlyDdl = statements.length === 1 && statements[0]!.type === 'ddl';
       if (unloggedData.unknownNames.length === 0 && !isUnparsed(text) && (!usedStaleCatalog || isOnlyDdl)) continue;
       this.#unverifiedTexts ??= new Set();
       this.#unverifiedTexts.add(text.binding?.template ?? text);

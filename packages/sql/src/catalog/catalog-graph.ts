@@ -105,6 +105,8 @@ export class CatalogGraph {
       sideEffects: findWorstSideEffect(flag => (flags & flag) !== 0),
       dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
       ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
+      ...((flags & EffectFlag.writes) !== 0 && { writes: true }),
+      ...((flags & EffectFlag.statementStatistics) !== 0 && { readsStatementStatistics: true }),
       ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
       ...((flags & EffectFlag.ambiguousDeclarations) !== 0 && { usesAmbiguousDeclarations: true }),
     };

@@ -26,6 +26,8 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
   ...((a.isUnrepeatable || b.isUnrepeatable) && { isUnrepeatable: true }),
+  ...((a.writes || b.writes) && { writes: true }),
+  ...((a.readsStatementStatistics || b.readsStatementStatistics) && { readsStatementStatistics: true }),
   ...((a.usesUnloggedData || b.usesUnloggedData) && { usesUnloggedData: true }),
   ...((a.usesAmbiguousDeclarations || b.usesAmbiguousDeclarations) && { usesAmbiguousDeclarations: true }),
 });

@@ -16,6 +16,9 @@ export interface TransitiveEffects {
   readonly dependsOnTime?: boolean;
   /** True if two executions with the same data, role and settings may differ, as they do with random(). */
   readonly isUnrepeatable?: boolean;
+  /** True if the object is known to write or to lock rows. */
+  readonly writes?: boolean;
+  readonly readsStatementStatistics?: boolean;
   /** True if the rows of an unlogged relation may be read or written. */
   readonly usesUnloggedData?: boolean;
   /** See `ParsedQuery.usesAmbiguousDeclarations`. For a relation, this covers writes too. */

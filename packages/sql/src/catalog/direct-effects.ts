@@ -42,6 +42,8 @@ export const EffectFlag = {
   /** See `TransitiveEffects.isUnrepeatable`. */
   unrepeatable: 0x40000,
   customSettings: 0x80000,
+  writes: 0x100000,
+  statementStatistics: 0x200000,
 } as const;
 
 export interface DirectEffects {
@@ -65,10 +67,13 @@ export const findWorstSideEffect = (has: (flag: number) => boolean): SideEffectL
     has(FLAG_BY_SIDE_EFFECT[level]),
   ) ?? 'nothing';
 
-const effects = (primaryReason: string | null, sideEffects: SideEffectLevel = 'nothing', flags = 0): DirectEffects => ({
-  primaryReason,
-  flags: flags | FLAG_BY_SIDE_EFFECT[sideEffects] | (primaryReason === null ? 0 : EffectFlag.needsPrimary),
-});
+const WRITING_STEP = /^(?:INSERT|UPDATE|DELETE|MERGE|TRUNCATE|NOTIFY|FOR SHARE|(?:nextval|setval|pg_notify)\(\))$/;
+
+/** `step` is the command, call or property that needs the primary. */
+function effects(step: string | null, sideEffects: SideEffectLevel = 'nothing', flags = 0): DirectEffects {
+  const ofStep = step === null ? 0 : EffectFlag.needsPrimary | (WRITING_STEP.test(step) ? EffectFlag.writes : 0);
+  return { primaryReason: step, flags: flags | FLAG_BY_SIDE_EFFECT[sideEffects] | ofStep };
+}
 
 const UNREAD = EffectFlag.unreadSource | EffectFlag.sessionLocks;
 const SESSION_LOCK_FUNCTIONS: readonly string[] = [
@@ -134,7 +139,7 @@ export function getWriteEffects({ name, kind }: CatalogRelation, schemaName: str
 }
 
 export function getDirectFunctionEffects(
-  { kind: declaredKind, analysis }: Pick<CatalogFunction, 'kind' | 'analysis'>,
+  { name, kind: declaredKind, analysis }: Pick<CatalogFunction, 'name' | 'kind' | 'analysis'>,
   behavior: FunctionBehavior | null,
 ): DirectEffects {
   const kindWithoutState = declaredKind === 'stateful' ? 'volatile' : declaredKind;
@@ -150,7 +155,7 @@ export function getDirectFunctionEffects(
     case 'source':
       return analysis === null ? effects('too long to be read', 'unknown', UNREAD) : getSourceEffects(analysis);
     case 'volatile':
-      return effects('volatile', 'state');
+      return effects('volatile', 'state', name.startsWith('pg_stat_statements') ? EffectFlag.statementStatistics : 0);
     case 'stateful':
     case 'session':
       return effects('may keep state for the session', 'permanent');

@@ -1,32 +1,29 @@
 // Combines the classified statements of one query into a `ParsedQuery` and applies the query's routing hints.
 
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
+import type { UnparsedType } from '../statement/facts.ts';
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
 import type {
   FunctionCall,
   ParsedQuery,
   QueryDestination,
   ReferencedNames,
+  ScriptResets,
   Statement,
 } from '../statement/parsed-query.ts';
-import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
+import { type ClassificationReason, toReason } from '../statement/reasons.ts';
 import { isTransactionModeSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel } from '../statement/side-effects.ts';
 import { unwrapNode } from '../syntax/parse-tree.ts';
 import { takesSnapshot } from '../transaction/modes.ts';
-import {
-  type ClassificationContext,
-  type ClassifiedStatement,
-  classifyScannedQuery,
-  classifyStatement,
-  getDoBlockSource,
-  isReplicaReadReason,
-} from './classify-statement.ts';
+import { type ClassifiedStatement, classifyScannedQuery } from './classify-query.ts';
+import { classifyStatement, describeUnparsed, getDoBlockSource } from './classify-statement.ts';
 import { collectReferences, type WalkedStatement } from './collect-references.ts';
 import { isBareCall, onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
 import { isKeyLookup } from './key-lookup.ts';
 import type { PartialTree } from './parse-statements.ts';
 import { findReachedObjects, NO_UNLOGGED_DATA } from './reached-objects.ts';
+import type { ClassificationContext } from './resolve-references.ts';
 import { resolveScannedQuery, toMissingName } from './scanned-query.ts';
 import { findTemporaryFunction } from './temporary-function.ts';
 
@@ -87,6 +84,7 @@ export function buildParsedQuery(tree: PartialTree, hints: RoutingHints, context
     isBareCall: isBareCall(tree),
     isTransactionSetup: hints.route !== 'primary' && classified.every(isTransactionSetup),
     hints,
+    followsReplicaHint: destination === 'replica' && statements.some(needsPrimary),
     isMultiplexable,
     isShareable: isMultiplexable && classified[0]?.isRepeatable === true,
     isKeyLookup: isMultiplexable && isKeyLookup(walked[0]?.node, context.facts),
@@ -127,8 +125,8 @@ function collect<Source, Item>(
   return [...new Map(items.map(item => [toKey(item), item])).values()];
 }
 
-const writesRows = ({ kind, reason }: Statement): boolean =>
-  (kind === 'write' && reason.code !== 'ddl') || reason.code === 'copy-in' || reason.code === 'do-block';
+const writesRows = (statement: Statement): boolean =>
+  statement.kind === 'copy' ? statement.direction === 'in' : statement.kind === 'write' && statement.type !== 'ddl';
 
 function findReferencedNames(statements: readonly WalkedStatement[]): ReferencedNames {
   if (statements.length === 0) return NO_NAMES;
@@ -163,20 +161,23 @@ const SETTINGS_SHOWN_ON_REPLICAS: ReadonlySet<string> = new Set([
 
 function isTransactionSetup({ statement, onlyCallsSetConfig = false }: ClassifiedStatement): boolean {
   if (statement.kind === 'transaction') return SAVEPOINT_COMMANDS.has(statement.control.kind);
-  if (statement.reason.code === 'show') return SETTINGS_SHOWN_ON_REPLICAS.has(statement.reason.detail);
+  if (statement.type === 'show') return SETTINGS_SHOWN_ON_REPLICAS.has(statement.subject);
   if (statement.kind !== 'session') return statement.kind === 'read' && onlyCallsSetConfig;
   const { effect } = statement;
   return (effect.kind === 'set' || effect.kind === 'reset') && !isTransactionModeSetting(effect.name);
 }
 
 /** Returns the classification of a query that was not parsed. It goes to the primary, and may do anything. */
-export function buildUnknownQuery(code: ClassificationReasonCode, hints: RoutingHints = NO_HINTS): ParsedQuery {
-  const reason: ClassificationReason = { code, detail: '' };
+export function buildUnknownQuery(
+  type: UnparsedType,
+  hints: RoutingHints = NO_HINTS,
+  resets?: ScriptResets,
+): ParsedQuery {
   return {
     template: null,
     destination: 'primary',
-    reason,
-    statements: [{ kind: 'unknown', reason }],
+    reason: toReason(type),
+    statements: [{ ...describeUnparsed(type), resets }],
     effects: [],
     effectsByStatement: [],
     functions: [],
@@ -197,75 +198,38 @@ export function buildUnknownQuery(code: ClassificationReasonCode, hints: Routing
     isBareCall: false,
     isTransactionSetup: false,
     hints,
+    followsReplicaHint: false,
     isMultiplexable: false,
     isShareable: false,
     isKeyLookup: false,
   };
 }
 
+const needsPrimary = ({ facts }: Statement): boolean => facts.has('needs-primary');
+const hasSyntaxOfRead = ({ kind }: Statement): boolean => kind === 'read' || kind === 'copy';
+
 function getCombinedDestination(statements: readonly Statement[]): [QueryDestination, ClassificationReason] {
   const first = statements[0];
-  if (first === undefined) return ['session', { code: 'empty', detail: '' }];
-  if (statements.length === 1) return [getStatementDestination(first), first.reason];
+  if (first === undefined) return ['session', toReason('empty')];
   // A syntax error in one statement fails the whole text.
-  const rejected = statements.find(({ reason }) => reason.code === 'unparsable');
-  if (rejected !== undefined) return ['primary', rejected.reason];
-  for (const statement of statements)
-    if (getStatementDestination(statement) === 'primary') return ['primary', statement.reason];
-  if (statements.every(statement => getStatementDestination(statement) === 'replica')) return ['replica', first.reason];
+  const decisive = statements.find(({ type }) => type === 'unparsable') ?? statements.find(needsPrimary);
+  if (decisive !== undefined) return ['primary', decisive.reason];
+  if (statements.every(hasSyntaxOfRead)) return ['replica', first.reason];
+  if (statements.length === 1) return [first.kind === 'router' ? 'router' : 'session', first.reason];
   if (statements.every(statement => statement.kind === 'session')) return ['session', first.reason];
-  return ['primary', { code: 'several-statements', detail: '' }];
+  return ['primary', toReason('several-statements')];
 }
-
-function getStatementDestination(statement: Statement): QueryDestination {
-  switch (statement.kind) {
-    case 'read':
-    case 'copy':
-      return isReplicaReadReason(statement.reason) ? 'replica' : 'primary';
-    case 'transaction':
-      return statement.reason.code === 'two-phase-commit' ? 'primary' : 'session';
-    case 'session':
-      return statement.reason.code === 'session-state' || statement.reason.code === 'cursor' ? 'session' : 'primary';
-    case 'router':
-      return 'router';
-    case 'write':
-    case 'utility':
-    case 'unknown':
-      return 'primary';
-    default:
-      return statement satisfies never;
-  }
-}
-
-/**
- * Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these
- * reasons. A statement that definitely writes stays on the primary. A code that ends in `-leads` means that the object
- * depends on something that needs the primary.
- */
-const HINT_OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
-  'function-unknown',
-  'function-volatile',
-  'function-leads',
-  'relation-leads',
-  'relation-unknown',
-  'operator-leads',
-  'type-leads',
-  'cast-leads',
-  'function-of-server',
-  'relation-of-server',
-  'show',
-]);
 
 const allowsReplicaHint = (statement: Statement): boolean =>
-  getStatementDestination(statement) === 'replica' || HINT_OVERRIDABLE_REASONS.has(statement.reason.code);
+  needsPrimary(statement) ? !statement.facts.has('ignores-hint') : hasSyntaxOfRead(statement);
 
 function getDestinationWithHints(
   statements: readonly Statement[],
   hints: RoutingHints,
 ): [QueryDestination, ClassificationReason] {
   const [destination, reason] = getCombinedDestination(statements);
-  if (hints.route === 'primary' && destination === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
+  if (hints.route === 'primary' && destination === 'replica') return ['primary', toReason('hint-primary')];
   if (hints.route === 'replica' && destination === 'primary' && statements.every(allowsReplicaHint))
-    return ['replica', { code: 'hint-replica', detail: '' }];
+    return ['replica', toReason('hint-replica')];
   return [destination, reason];
 }

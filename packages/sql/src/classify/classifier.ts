@@ -12,16 +12,17 @@ import { MAX_FINGERPRINT_BYTES, MAX_SCRIPT_FINGERPRINT_BYTES } from '../fingerpr
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { bindStatementData, type StatementData } from '../fingerprint/statement-data.ts';
 import { ALL_TEXT_TRAITS } from '../fingerprint/text-traits.ts';
+import { collectFacts } from '../statement/facts.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery, ScriptResets } from '../statement/parsed-query.ts';
-import type { ClassificationReasonCode } from '../statement/reasons.ts';
+import { type ClassificationReasonCode, toReason } from '../statement/reasons.ts';
 import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
 import { maxSideEffectLevel } from '../statement/side-effects.ts';
 import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
 import { buildParsedQuery, buildUnknownQuery } from './build-parsed-query.ts';
-import type { ClassificationContext } from './classify-statement.ts';
 import { type PartialTree, parseStatements, runToEnd } from './parse-statements.ts';
+import type { ClassificationContext } from './resolve-references.ts';
 import { scanQuery } from './scanned-query.ts';
 import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
 
@@ -117,8 +118,7 @@ export class SqlClassifier {
 
   /** Returns the result for a text that is not analyzed. Such a text runs on the primary, and may do anything. */
   createUnknown(code: 'too-long' | 'read-otherwise' | 'parser-failed', resets?: ScriptResets): AnalyzedText {
-    const query = buildUnknownQuery(code);
-    const parsed: ParsedQuery = { ...query, statements: [{ kind: 'unknown', reason: query.reason, resets }] };
+    const parsed = buildUnknownQuery(code, undefined, resets);
     return {
       classification: createCacheEntry(NO_FINGERPRINT, parsed, this.#catalogGeneration),
       traits: ALL_TEXT_TRAITS,
@@ -249,7 +249,7 @@ export const mayDependOnSearchPath = ({ parsed, fingerprint, general }: Statemen
   general !== null ||
   (fingerprint.length > 0 &&
     fingerprint.length <= MAX_FINGERPRINT_BYTES &&
-    (parsed.sideEffects !== 'nothing' || parsed.reason.code.endsWith('-leads')));
+    (parsed.sideEffects !== 'nothing' || parsed.statements.some(({ facts }) => facts.has('runs-user-code'))));
 
 /** Adapts a classification from an older catalog, so that it is safe whatever the statement's names now refer to. */
 function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {
@@ -263,12 +263,17 @@ function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {
 
 function redirectToPrimary(parsed: ParsedQuery, code: ClassificationReasonCode): ParsedQuery {
   if (parsed.destination !== 'replica') return parsed;
-  const reason = { code, detail: '' };
+  const reason = toReason(code);
   return {
     ...parsed,
     destination: 'primary',
     reason,
-    statements: parsed.statements.map(statement => ({ ...statement, reason })),
+    statements: parsed.statements.map(statement => ({
+      ...statement,
+      reason,
+      facts: collectFacts([reason], statement.facts),
+    })),
+    followsReplicaHint: false,
     isMultiplexable: false,
     isShareable: false,
   };

@@ -10,7 +10,7 @@ import {
   toOperandShape,
 } from '../statement/argument-shape.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
-import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
+import { type ClassificationReason, toReason } from '../statement/reasons.ts';
 import {
   getConstantText,
   getListField,
@@ -36,13 +36,10 @@ export interface FunctionCallSite extends FunctionCall {
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface StatementReferences {
-  /**
-   * Why the statement needs the primary regardless of the functions it calls: SELECT INTO, a writing WITH query or a
-   * row lock. Null if none applies. If several apply, `WRITE_REASON_PRIORITY` picks one.
-   */
-  writeReason: ClassificationReason | null;
-  /** Set if the statement reads a relation or system column that is specific to the server or the session. */
-  nonReplicatedReason: ClassificationReason | null;
+  /** The clauses that write, whatever functions the statement calls. */
+  readonly writingClauses: Set<(typeof WRITING_CLAUSES)[number]>;
+  /** The relations and system columns that are specific to the server or the session. */
+  readonly unreplicated: ClassificationReason[];
   /** True if the statement has a TABLESAMPLE clause. */
   samplesTable: boolean;
   hasReturning: boolean;
@@ -80,8 +77,8 @@ export interface RelationName {
   readonly name: string;
 }
 
-/** If a statement has several write reasons, the earliest in this list is reported. */
-const WRITE_REASON_PRIORITY: readonly ClassificationReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
+/** If a statement has several, the earliest in this list is reported. */
+export const WRITING_CLAUSES = ['select-into', 'writing-cte', 'row-lock'] as const;
 
 /** A statement's node, and the references in its fields. */
 export interface WalkedStatement {
@@ -98,8 +95,8 @@ export interface WalkedStatement {
  */
 export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
-    writeReason: null,
-    nonReplicatedReason: null,
+    writingClauses: new Set(),
+    unreplicated: [],
     samplesTable: false,
     hasReturning: false,
     calls: [],
@@ -215,15 +212,15 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
       });
       return;
     case 'LockingClause':
-      return recordWriteReason(references, { code: 'row-lock', detail: '' });
+      return void references.writingClauses.add('row-lock');
     case 'InsertStmt':
     case 'UpdateStmt':
     case 'DeleteStmt':
     case 'MergeStmt':
-      return recordWriteReason(references, { code: 'writing-cte', detail: '' });
+      return void references.writingClauses.add('writing-cte');
     case 'intoClause':
       references.createsTemporaryTable ||= isTemporaryRelation(getRecordField(node, 'rel'));
-      return recordWriteReason(references, { code: 'select-into', detail: '' });
+      return void references.writingClauses.add('select-into');
     case 'returningClause':
       references.hasReturning = true;
       return;
@@ -263,14 +260,6 @@ function getEquivalentFunctionName(op: string): string {
   return /_(CATALOG|SCHEMA)$/.test(op) ? 'current_schema' : 'current_user';
 }
 
-function recordWriteReason(references: StatementReferences, reason: ClassificationReason): void {
-  if (
-    references.writeReason === null ||
-    WRITE_REASON_PRIORITY.indexOf(reason.code) < WRITE_REASON_PRIORITY.indexOf(references.writeReason.code)
-  )
-    references.writeReason = reason;
-}
-
 const toRelationName = (relation: ParseNode): RelationName => ({
   schema: getTextField(relation, 'schemaname') || null,
   name: getTextField(relation, 'relname'),
@@ -282,7 +271,7 @@ const getLastNamePart = (node: ParseNode, field: string): string =>
 
 function recordColumn(references: StatementReferences, column: ParseNode): void {
   const name = getLastNamePart(column, 'fields');
-  if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
+  if (isCommandIdColumn(name)) references.unreplicated.push(toReason('relation-of-primary', name));
   const qualifier = getListField(column, 'fields').at(-2);
   if (qualifier === undefined) return;
   references.fieldNames.add(name);
@@ -315,11 +304,7 @@ function recordRelation(references: StatementReferences, relation: ParseNode): v
   const { schema, name } = reference;
   references.relations.push(reference);
   const scope = getLocalRelationScope(schema, name);
-  if (scope)
-    references.nonReplicatedReason ??= {
-      code: scope === 'server' ? 'relation-of-server' : 'relation-of-session',
-      detail: name,
-    };
+  if (scope) references.unreplicated.push(toReason(`relation-of-${scope}`, name));
 }
 
 /** Returns true if a relation is being created with TEMP or in the pg_temp schema. */

@@ -7,70 +7,81 @@ import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effe
 import { getListField, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
+import type { StatementReferences } from './collect-references.ts';
+import { type ClassificationContext, ResolvedReferences } from './resolve-references.ts';
+
+/** What a type of statement does with the code of the objects that it names. */
+export interface DdlTraits<Fields = ParseNode> {
+  /** It runs, and attaches to other objects, only the code of the objects that it names. */
+  readonly isSelfContained?: true | ((fields: Fields) => boolean);
+  /** It does not run that code. */
+  readonly onlyDeclares?: true;
+  /** It does not run the functions that it calls. */
+  readonly onlyStoresCalls?: true;
+  /** It runs the triggers or the queries of the relations that it names. */
+  readonly runsCodeOfRelations?: true;
+  readonly definesFunction?: true;
+}
 
 /**
- * Returns the side effects of a command, given the type and fields of its parse node.
+ * Returns the side effects of a command, given the fields of its parse node.
  *
  * The backend is audited if any code in the database has side effects. The levels that pin a session must come from an
  * object that the command names, because otherwise one installed extension would pin every session that runs DDL.
  */
-export function getDdlSideEffects(type: string, fields: ParseNode, facts: CatalogLookup): SideEffectLevel {
+export function getDdlSideEffects(kind: DdlTraits, fields: ParseNode, facts: CatalogLookup): SideEffectLevel {
   const worst = facts.worstSideEffect;
-  if (maxSideEffectLevel(worst, 'state') === 'state' || truncatesOtherTables(type, fields)) return worst;
+  if (maxSideEffectLevel(worst, 'state') === 'state' || truncatesOtherTables(kind, fields)) return worst;
   const strings = collectStrings(fields);
   // The router never reads a temporary function, so its definition counts as a call.
-  const runsNamedCode = !DECLARING_COMMANDS.has(type) || strings.has('pg_temp');
-  return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(type, runsNamedCode ? strings : [], facts));
+  const runsNamedCode = !kind.onlyDeclares || strings.has('pg_temp');
+  return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(kind, runsNamedCode ? strings : [], facts));
 }
 
 /** TRUNCATE … CASCADE fires the triggers of tables that it does not name. */
-const truncatesOtherTables = (type: string, fields: ParseNode): boolean =>
-  type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE';
+const truncatesOtherTables = (kind: DdlTraits, fields: ParseNode): boolean =>
+  kind.runsCodeOfRelations === true && fields['behavior'] === 'DROP_CASCADE';
 
 /** Returns true if a call of the function that CREATE FUNCTION defines may leave state that no query lists. */
 export function definesHiddenState(fields: ParseNode, facts: CatalogLookup): boolean {
   const strings = [...collectStrings(fields)];
   const exceedsAudit = (level: SideEffectLevel): boolean => level === 'unknown' || level === 'permanent';
   return (
-    exceedsAudit(getSideEffectsOfNamedObjects('CreateFunctionStmt', strings, facts)) ||
+    exceedsAudit(getSideEffectsOfNamedObjects({ definesFunction: true }, strings, facts)) ||
     strings
       .map(text => analyzeFunctionSource(text, 'plpgsql'))
       .some(body => exceedsAudit(body.sideEffects) || body.customSettingNames.size > 0)
   );
 }
 
-/** Commands that do not run the code of the objects that they name. */
-const DECLARING_COMMANDS: ReadonlySet<string> = new Set(
-  'AlterOwnerStmt CommentStmt CreateFunctionStmt DropStmt GrantStmt'.split(' '),
-);
-
-/** Commands that run, and attach to other objects, only the code of the objects that they name. */
-const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(
-  `AlterDefaultPrivilegesStmt AlterEnumStmt AlterOwnerStmt AlterSeqStmt AlterTableStmt CommentStmt CreateEnumStmt
-   CreateFunctionStmt CreatePolicyStmt CreateSchemaStmt CreateSeqStmt CreateStatsStmt CreateStmt CreateTrigStmt DropStmt
-   CreateDomainStmt GrantStmt IndexStmt RenameStmt TruncateStmt ViewStmt AlterPolicyStmt CompositeTypeStmt
-   RefreshMatViewStmt`.split(/\s+/),
-);
-
 /**
- * Returns true if neither an event trigger nor an object that the command names has side effects. The caller checks the
- * calls of built-in and unknown functions.
+ * Returns true if a command neither runs nor defines code with session side effects.
  *
  * Such a command creates only objects without side effects. The answer for the next command therefore stays right,
  * although the cached catalog lacks those objects.
  */
-export function involvesOnlyStatelessObjects(type: string, fields: ParseNode, facts: CatalogLookup): boolean {
-  if (
-    !SELF_CONTAINED_COMMANDS.has(type) ||
-    fields['renameType'] === 'OBJECT_SCHEMA' ||
-    truncatesOtherTables(type, fields)
-  )
+export function isStatelessCommand(
+  kind: DdlTraits,
+  fields: ParseNode,
+  references: StatementReferences,
+  context: ClassificationContext,
+): boolean {
+  const { facts } = context;
+  if (!(kind.isSelfContained === true || kind.isSelfContained?.(fields)) || truncatesOtherTables(kind, fields))
     return false;
   const strings = collectStrings(fields);
   if ([...strings].some(text => text.includes('pg_temp'))) return false;
-  if (type === 'CreateFunctionStmt' && !isStatelessFunction(fields, facts)) return false;
-  return getSideEffectsOfNamedObjects(type, strings, facts) === 'nothing';
+  if (kind.definesFunction && !isStatelessFunction(fields, facts)) return false;
+  if (getSideEffectsOfNamedObjects(kind, strings, facts) !== 'nothing') return false;
+  if (kind.runsCodeOfRelations && !knowsRelations(references, facts)) return false;
+  // A migration may use a function that it has just created, just as it may use a new table.
+  const ignoresMissingNames = kind.onlyStoresCalls === true;
+  const calls = new ResolvedReferences(references, { ...context, ignoresMissingNames }, 'calls');
+  return calls.effects.length === 0 && calls.sideEffects === 'nothing';
 }
+
+export const knowsRelations = ({ relations, writtenRelations }: StatementReferences, facts: CatalogLookup): boolean =>
+  [...relations, ...writtenRelations].every(({ schema, name }) => facts.getRelationEffects(schema, name) !== null);
 
 /** The validators of other languages load libraries or run code, and a SET clause can define a custom setting. */
 function isStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolean {
@@ -90,7 +101,11 @@ function isStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolean {
   });
 }
 
-function getSideEffectsOfNamedObjects(type: string, strings: Iterable<string>, facts: CatalogLookup): SideEffectLevel {
+function getSideEffectsOfNamedObjects(
+  kind: DdlTraits,
+  strings: Iterable<string>,
+  facts: CatalogLookup,
+): SideEffectLevel {
   const levels = [facts.ddlSideEffects, facts.implicitCastEffects.sideEffects];
   for (const text of strings)
     levels.push(
@@ -100,7 +115,7 @@ function getSideEffectsOfNamedObjects(type: string, strings: Iterable<string>, f
       facts.getOperatorEffects(text).sideEffects,
       hasNonTransactionalEffect(text) ? 'state' : 'nothing',
       // The session may call a new function before the router has read it.
-      type === 'CreateFunctionStmt' && text.includes('(') ? facts.getCodeBlockEffects(text).sideEffects : 'nothing',
+      kind.definesFunction && text.includes('(') ? facts.getCodeBlockEffects(text).sideEffects : 'nothing',
     );
   return levels.reduce(maxSideEffectLevel);
 }

@@ -1,10 +1,10 @@
 // Recognizes DDL that cannot give any statement new effects: it drops relations, or defines ordinary tables with
 // built-in types and functions only. The cached catalog stays safe to use after such DDL. At worst it lacks a name, and
-// a statement with an unknown name runs on the primary anyway.
+// a statement with an unknown name runs on the primary anyway. Event triggers are not considered.
 
+import type { RangeVar } from '@pgsql/types';
 import { getBuiltinCategory } from '../builtins/functions.ts';
-import { getListField, getRecordField, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
-import type { ParseNode } from '../syntax/parser.ts';
+import type { NodeFields, ParseNode } from '../syntax/parser.ts';
 import { collectReferences, isTemporaryRelation } from './collect-references.ts';
 
 const DROPPED_RELATIONS = /^OBJECT_(?:TABLE|INDEX|VIEW|MATVIEW|SEQUENCE)$/;
@@ -18,56 +18,37 @@ const BUILTIN_TYPES: ReadonlySet<string> = new Set(
    tstzrange tsvector uuid varbit varchar xml`.split(/\s+/),
 );
 
-/** Returns true for such DDL, given the type and fields of its parse node. Event triggers are not considered. */
-export function isPlainTableDdl(type: string, fields: ParseNode): boolean {
-  switch (type) {
-    case 'TruncateStmt':
-    case 'CommentStmt':
-      return true;
-    case 'DropStmt':
-      return DROPPED_RELATIONS.test(getTextField(fields, 'removeType'));
-    case 'IndexStmt':
-      return usesOnlyBuiltins(fields);
-    case 'CreateStmt':
-      return (
-        isOrdinaryTable(getRecordField(fields, 'relation'), fields) && !fields['ofTypename'] && usesOnlyBuiltins(fields)
-      );
-    case 'CreateTableAsStmt': {
-      const into = getRecordField(fields, 'into') ?? {};
-      const relation = getRecordField(into, 'rel');
-      return isTemporaryRelation(relation) || (isOrdinaryTable(relation, into) && usesOnlyBuiltins(fields));
-    }
-    case 'AlterTableStmt': {
-      const commands = getListField(fields, 'cmds');
-      return (
-        hasOnlyCommands(fields, COLUMN_CHANGES) &&
-        // The action of a new foreign key can fire the table's existing triggers.
-        !JSON.stringify(commands).includes('CONSTR_FOREIGN') &&
-        usesOnlyBuiltins(fields)
-      );
-    }
-    default:
-      return false;
-  }
-}
+export const dropsRelations = ({ removeType = '' }: { readonly removeType?: string }): boolean =>
+  DROPPED_RELATIONS.test(removeType);
+
+export const isPlainTable = (fields: NodeFields['CreateStmt']): boolean =>
+  isOrdinaryTable(fields.relation, fields) && !fields.ofTypename && usesOnlyBuiltins(fields);
+
+export const isPlainTableAs = (fields: NodeFields['CreateTableAsStmt']): boolean =>
+  isTemporaryRelation({ ...fields.into?.rel }) ||
+  (isOrdinaryTable(fields.into?.rel, fields.into ?? {}) && usesOnlyBuiltins(fields));
+
+/** The action of a new foreign key can fire the table's existing triggers. */
+export const onlyChangesColumns = (fields: NodeFields['AlterTableStmt']): boolean =>
+  hasOnlyCommands(fields, COLUMN_CHANGES) &&
+  !JSON.stringify(fields.cmds).includes('CONSTR_FOREIGN') &&
+  usesOnlyBuiltins(fields);
 
 /**
  * Returns true for ALTER TABLE … ENABLE or DISABLE TRIGGER, which test fixtures run for every table. The cached catalog
  * counts a disabled trigger like any other.
  */
-export const onlySwitchesTriggers = (type: string, fields: ParseNode): boolean =>
-  type === 'AlterTableStmt' && hasOnlyCommands(fields, TRIGGER_SWITCHES);
+export const onlySwitchesTriggers = (fields: NodeFields['AlterTableStmt']): boolean =>
+  hasOnlyCommands(fields, TRIGGER_SWITCHES);
 
-const hasOnlyCommands = (alterTable: ParseNode, subtypes: RegExp): boolean =>
-  getListField(alterTable, 'cmds').every(each =>
-    subtypes.test(getTextField(unwrapNode(each)?.fields ?? {}, 'subtype')),
-  );
+const hasOnlyCommands = ({ cmds = [] }: NodeFields['AlterTableStmt'], subtypes: RegExp): boolean =>
+  cmds.every(each => 'AlterTableCmd' in each && subtypes.test(each.AlterTableCmd.subtype ?? ''));
 
-const isOrdinaryTable = (relation: ParseNode | null, options: ParseNode): boolean =>
-  relation?.['relpersistence'] === 'p' && options['accessMethod'] === undefined;
+const isOrdinaryTable = (relation: RangeVar | undefined, options: { readonly accessMethod?: string }): boolean =>
+  relation?.relpersistence === 'p' && options.accessMethod === undefined;
 
 /** Any relation besides the statement's target, as in INHERITS, PARTITION OF or LIKE, makes the result false. */
-function usesOnlyBuiltins(fields: ParseNode): boolean {
+export function usesOnlyBuiltins(fields: ParseNode): boolean {
   const { relations, writtenRelations, types, calls, operators, fieldNames, indirectionNames } =
     collectReferences(fields);
   return (

@@ -7,24 +7,10 @@ import type { TransitiveEffects } from '../catalog/dependency-closure.ts';
 import type { ParsedQuery, UnloggedDataUse } from '../statement/parsed-query.ts';
 import { getListField, getRecordField, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
-import { getDoBlockSource } from './classify-statement.ts';
+import { getDoBlockSource, getStatementKind } from './classify-statement.ts';
 import type { WalkedStatement } from './collect-references.ts';
 
 export const NO_UNLOGGED_DATA: UnloggedDataUse = { isUsed: false, unknownNames: [] };
-
-/** The statements that read or write rows. Other statements, such as DROP or VACUUM, do not depend on the rows. */
-const STATEMENTS_THAT_USE_ROWS: ReadonlySet<string> = new Set([
-  'SelectStmt',
-  'InsertStmt',
-  'UpdateStmt',
-  'DeleteStmt',
-  'MergeStmt',
-  'CallStmt',
-  'CopyStmt',
-  'ExplainStmt',
-  'CreateTableAsStmt',
-  'DeclareCursorStmt',
-]);
 
 /** Follows the query's relations and functions through views, triggers, rules, partitions and foreign keys. */
 export function findReachedObjects(
@@ -39,7 +25,7 @@ export function findReachedObjects(
     if (node && movesRowsIntoUnloggedTable(node.fields)) isUsed = true;
     if (node?.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
     if (missingName !== undefined) unknownNames.add(missingName);
-    else if (!STATEMENTS_THAT_USE_ROWS.has(node?.type ?? '')) continue;
+    else if (!getStatementKind(node?.type ?? '').usesRows) continue;
     const { relations, writtenRelations, cteNames, calls, operators } = references;
     for (const relation of [...relations, ...writtenRelations]) {
       const { schema, name } = relation;

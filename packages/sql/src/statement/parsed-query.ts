@@ -1,5 +1,6 @@
 // The result of SQL classification: the statements in a query, where they can run, and their effects on the session.
 
+import type { StatementBase } from './facts.ts';
 import type { RoutingHints } from './hints.ts';
 import type { ClassificationReason } from './reasons.ts';
 import type { RouterCommand } from './router-commands.ts';
@@ -110,44 +111,21 @@ export interface FunctionCall {
 }
 
 /**
- * One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A
- * `read` has the syntax of a read, but may still need the primary because of a function or relation; `reason` shows
- * whether that is the case.
+ * One classified statement. A `write` definitely changes or locks something. A `read` has the syntax of a read, but may
+ * still need the primary because of a function or relation.
  */
-export type Statement =
-  | { readonly kind: 'read'; readonly reason: ClassificationReason }
-  | {
-      readonly kind: 'write';
-      readonly reason: ClassificationReason;
-      /** Marks DDL that leaves the cached catalog safe to use (classify/plain-table-ddl.ts). */
-      readonly isPlainTableDdl?: true;
-      /** Marks DDL that neither runs nor defines code with session side effects (classify/ddl-side-effects.ts). */
-      readonly isStatelessDdl?: true;
-      /** Marks stateless DDL that changes nothing that the router caches, and is therefore not a schema change. */
-      readonly keepsCatalog?: true;
-      /** Marks the definition of a function whose effects no audit finds without knowing the function. */
-      readonly definesHiddenState?: true;
-      /** Marks DROP and CREATE OR REPLACE. */
-      readonly mayRemoveCode?: true;
-    }
-  | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
-  | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
-  | {
-      readonly kind: 'utility';
-      readonly reason: ClassificationReason;
-      /** Set for VACUUM, CLUSTER and REPACK. A rewrite and an ANALYZE each take a transaction ID for each table. */
-      readonly vacuum?: { readonly rewrites: boolean; readonly xidsPerTable: number };
-      /** Set for the one maintenance command that changes a table's content, REFRESH MATERIALIZED VIEW. */
-      readonly writesRows?: true;
-    }
-  | {
-      readonly kind: 'copy';
-      readonly reason: ClassificationReason;
-      readonly direction: 'in' | 'out';
-      readonly via: 'client' | 'server-file';
-    }
-  | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
-  | { readonly kind: 'unknown'; readonly reason: ClassificationReason; readonly resets?: ScriptResets | undefined };
+export type Statement = StatementBase &
+  (
+    | { readonly kind: 'read' }
+    | { readonly kind: 'write' }
+    | { readonly kind: 'transaction'; readonly control: TransactionControl }
+    | { readonly kind: 'session'; readonly effect: SessionEffect }
+    /** `vacuum` is set for VACUUM and CLUSTER. A rewrite and an ANALYZE each take an XID for each table. */
+    | { readonly kind: 'utility'; readonly vacuum?: { readonly rewrites: boolean; readonly xidsPerTable: number } }
+    | { readonly kind: 'copy'; readonly direction: 'in' | 'out'; readonly via: 'client' | 'server-file' }
+    | { readonly kind: 'router'; readonly command: RouterCommand }
+    | { readonly kind: 'unknown'; readonly resets?: ScriptResets | undefined }
+  );
 
 /** The resets in a text that is too long to be analyzed. */
 export interface ScriptResets {
@@ -242,6 +220,8 @@ export interface ParsedQuery {
   readonly isTransactionSetup: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
   readonly hints: RoutingHints;
+  /** True if the query goes to a replica only because of its hint. It can still write if it runs on the primary. */
+  readonly followsReplicaHint: boolean;
   /**
    * True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. The result of
    * such a query depends only on the data and the settings, so the query can share a backend with other clients' reads.

@@ -1,76 +1,12 @@
-// The reasons for a statement's classification, and their user-facing descriptions.
+// The reasons for a statement's classification, and their user-facing descriptions. A statement reports only the first
+// of its causes, so a reason only explains. Decisions rest on the statement's type and facts (facts.ts).
 
 /**
- * Why a statement was classified the way it was. {@link describeClassificationReason} has a description for each code.
- *
  * - A code that ends in `-leads` means that the function, relation, operator, type or cast depends, directly or
  *   indirectly, on something that needs the primary.
  * - `read-otherwise` means that the server and the router may disagree on where the text's string literals end.
  */
-export type ClassificationReasonCode =
-  | 'read'
-  | 'read-catalog'
-  | 'empty'
-  | 'explain-read'
-  | 'copy-out'
-  | 'insert'
-  | 'update'
-  | 'delete'
-  | 'merge'
-  | 'writing-cte'
-  | 'row-lock'
-  | 'select-into'
-  | 'call'
-  | 'do-block'
-  | 'copy-in'
-  | 'copy-server-file'
-  | 'ddl'
-  | 'whole-database'
-  | 'maintenance'
-  | 'lock-table'
-  | 'notify'
-  | 'explain-write'
-  | 'function-writes'
-  | 'function-of-session'
-  | 'function-of-server'
-  | 'function-of-primary'
-  | 'function-volatile'
-  | 'function-leads'
-  | 'function-unknown'
-  | 'function-denied'
-  | 'relation-of-server'
-  | 'relation-of-session'
-  | 'relation-of-primary'
-  | 'relation-leads'
-  | 'relation-unknown'
-  | 'operator-leads'
-  | 'type-leads'
-  | 'cast-leads'
-  | 'show'
-  | 'session-state'
-  | 'listen'
-  | 'prepared-in-session'
-  | 'cursor'
-  | 'temporary-object'
-  | 'transaction-control'
-  | 'two-phase-commit'
-  | 'several-statements'
-  | 'router-command'
-  | 'unparsable'
-  | 'parser-failed'
-  | 'too-long'
-  | 'read-otherwise'
-  | 'refused-read-only'
-  | 'hint-primary'
-  | 'hint-replica';
-
-/** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
-export interface ClassificationReason {
-  readonly code: ClassificationReasonCode;
-  readonly detail: string;
-}
-
-const DESCRIPTIONS: Readonly<Record<ClassificationReasonCode, string>> = {
+const DESCRIPTIONS = {
   read: 'reads only; any replica that is fresh enough may answer',
   'read-catalog': 'reads the system catalogs, which are the same on every server',
   empty: 'no statement in the text',
@@ -128,7 +64,17 @@ const DESCRIPTIONS: Readonly<Record<ClassificationReasonCode, string>> = {
   'refused-read-only': 'was refused by a replica before, because it writes (25006)',
   'hint-primary': 'has a comment that asks for the primary',
   'hint-replica': 'has a comment that asks for a replica',
-};
+} as const;
+
+export type ClassificationReasonCode = keyof typeof DESCRIPTIONS;
+
+/** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
+export interface ClassificationReason {
+  readonly code: ClassificationReasonCode;
+  readonly detail: string;
+}
+
+export const toReason = (code: ClassificationReasonCode, detail = ''): ClassificationReason => ({ code, detail });
 
 /** Returns the user-facing description of a reason, such as `calls a function that writes: nextval`. */
 export function describeClassificationReason(reason: ClassificationReason): string {

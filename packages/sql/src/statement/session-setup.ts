@@ -65,8 +65,8 @@ const isOnlySetup = ({ onlySetsConstants, sideEffects, statements, effectsByStat
   hints.route !== 'primary' &&
   statements.every((statement, i) => effectsByStatement[i]!.length > 0 || isShownByReplicas(statement));
 
-const isShownByReplicas = ({ reason }: Statement): boolean =>
-  reason.code === 'show' && SETTINGS_SHOWN_BY_REPLICAS.has(reason.detail);
+const isShownByReplicas = ({ type, subject }: Statement): boolean =>
+  type === 'show' && SETTINGS_SHOWN_BY_REPLICAS.has(subject);
 
 function findServerForEffect(effect: SessionEffect): SetupServer | null {
   switch (effect.kind) {

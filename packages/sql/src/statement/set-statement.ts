@@ -1,16 +1,11 @@
 // Classifies SET and RESET statements, and parses setting names, booleans and transaction modes the way PostgreSQL
 // does.
 
-import {
-  getConstantText,
-  getListField,
-  getRecordField,
-  getTextField,
-  isRecord,
-  unwrapNode,
-} from '../syntax/parse-tree.ts';
+import { getConstantText, getListField, getOptions, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
+import { describeStatement } from './facts.ts';
 import type { IsolationLevel, SessionEffect, SettingScope, Statement, TransactionModes } from './parsed-query.ts';
+import { toReason } from './reasons.ts';
 import { parseRouterReset, parseRouterSet, parseRouterSetFromCurrent } from './router-commands.ts';
 
 export const UNSPECIFIED_TRANSACTION_MODES: TransactionModes = { isolation: null, readOnly: null, deferrable: null };
@@ -31,10 +26,7 @@ export const ROUTER_SETTING_PREFIX = 'understudy.';
  */
 export function parseTransactionModes(options: readonly unknown[]): TransactionModes {
   let modes = UNSPECIFIED_TRANSACTION_MODES;
-  for (const option of options) {
-    const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
-    if (element) modes = withMode(modes, getTextField(element, 'defname'), getConstantText(element['arg']) ?? '');
-  }
+  for (const [name, value] of getOptions(options)) modes = withMode(modes, name, getConstantText(value) ?? '');
   return modes;
 }
 
@@ -99,20 +91,16 @@ export function classifySetStatement(statement: ParseNode): Statement {
   const kind = getTextField(statement, 'kind');
   if (name.startsWith(ROUTER_SETTING_PREFIX)) {
     const variable = name.slice(ROUTER_SETTING_PREFIX.length);
-    const reason = { code: 'router-command', detail: name } as const;
-    if (kind === 'VAR_SET_CURRENT')
-      return { kind: 'router', reason, command: parseRouterSetFromCurrent(variable, scope) };
-    const isReset = kind !== 'VAR_SET_VALUE';
-    const command = isReset
-      ? parseRouterReset(variable, scope)
-      : parseRouterSet(variable, getSetValues(statement), scope);
-    return { kind: 'router', reason, command };
+    const command =
+      kind === 'VAR_SET_CURRENT'
+        ? parseRouterSetFromCurrent(variable, scope)
+        : kind === 'VAR_SET_VALUE'
+          ? parseRouterSet(variable, getSetValues(statement), scope)
+          : parseRouterReset(variable, scope);
+    return { kind: 'router', ...describeStatement('router', [toReason('router-command', name)]), command };
   }
-  return {
-    kind: 'session',
-    reason: { code: 'session-state', detail: name },
-    effect: getSetEffect(kind, name, scope, statement),
-  };
+  const effect = getSetEffect(kind, name, scope, statement);
+  return { kind: 'session', ...describeStatement('session', [toReason('session-state', name)]), effect };
 }
 
 function getSetEffect(kind: string, name: string, scope: SettingScope, statement: ParseNode): SessionEffect {

@@ -29,6 +29,12 @@ export function getRecordField(node: ParseNode, field: string): ParseNode | null
   return isRecord(value) ? value : null;
 }
 
+/** Returns the arguments in a list of DefElem nodes, by name. If an option is repeated, the last value wins. */
+export function getOptions(list: readonly unknown[] = []): ReadonlyMap<string, unknown> {
+  const options = list.map(node => unwrapNode(node)?.fields ?? {});
+  return new Map(options.map(option => [getTextField(option, 'defname'), option['arg']]));
+}
+
 /** Returns the value of a String node, or an empty string for any other node. */
 export function getStringNodeValue(node: unknown): string {
   const string = isRecord(node) ? getRecordField(node, 'String') : null;

@@ -156,7 +156,7 @@ export function isReplicaSafeInTransaction({
 export function isPlainRead({
   statements,
   destination,
-  reason,
+  followsReplicaHint,
   sideEffects,
   effects,
   dependsOnTime,
@@ -164,7 +164,7 @@ export function isPlainRead({
   if (statements.length === 0) return true;
   return (
     destination === 'replica' &&
-    reason.code !== 'hint-replica' &&
+    !followsReplicaHint &&
     sideEffects === 'nothing' &&
     effects.length === 0 &&
     !dependsOnTime
@@ -172,31 +172,11 @@ export function isPlainRead({
 }
 
 function isStatementAllowedOnReplica(statement: Statement): boolean {
-  switch (statement.kind) {
-    case 'transaction':
-      if (statement.control.kind === 'begin') return areModesAllowedInHotStandby(statement.control.modes);
-      return statement.reason.code !== 'two-phase-commit';
-    case 'session':
-      return true;
-    case 'utility':
-      return (
-        statement.reason.code === 'session-state' ||
-        (statement.reason.code === 'show' && isSameOnAllServers(statement.reason.detail))
-      );
-    case 'read':
-    case 'copy':
-      return (
-        statement.reason.code.startsWith('read') ||
-        statement.reason.code === 'copy-out' ||
-        statement.reason.code === 'explain-read'
-      );
-    case 'write':
-    case 'router':
-    case 'unknown':
-      return false;
-    default:
-      return statement satisfies never;
-  }
+  const { kind, type, subject, facts } = statement;
+  if (kind === 'transaction' && statement.control.kind === 'begin')
+    return areModesAllowedInHotStandby(statement.control.modes);
+  if (type === 'show') return isSameOnAllServers(subject);
+  return kind === 'session' || type === 'constraints' || (kind !== 'router' && !facts.has('needs-primary'));
 }
 
 const areModesAllowedInHotStandby = ({ readOnly, isolation }: TransactionModes): boolean =>

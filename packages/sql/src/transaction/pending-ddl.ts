@@ -1,27 +1,21 @@
 // Follows a session's DDL through commits, rollbacks and savepoints, to find the moment at which other sessions see it.
 
+import { type CatalogChange, exceedsChange } from '../statement/facts.ts';
 import type { Statement } from '../statement/parsed-query.ts';
 
 /** Beyond this number, the savepoints are forgotten. A rollback to a forgotten savepoint is assumed to undo no DDL. */
 const MAX_SAVEPOINTS = 1_000;
 
 /** Returns true for DDL, and for DO blocks and unknown texts, which may contain DDL. */
-export const mayChangeCatalog = ({ kind, reason }: Statement): boolean =>
-  reason.code === 'ddl' || reason.code === 'do-block' || kind === 'unknown';
-
-export const isStatelessDdl = (statement: Statement): boolean =>
-  statement.kind === 'write' && statement.isStatelessDdl === true;
+export const mayChangeCatalog = ({ type, catalogChange }: Statement): boolean =>
+  type === 'ddl' || catalogChange !== 'none';
 
 /** Returns true if later statements may have side effects on the session that the cached catalog does not show. */
-export const mayDefineStatefulCode = (statement: Statement): boolean =>
-  mayChangeCatalog(statement) &&
-  !(statement.kind === 'write' && (statement.isPlainTableDdl || statement.isStatelessDdl));
+export const mayDefineStatefulCode = ({ catalogChange }: Statement): boolean =>
+  exceedsChange(catalogChange, 'stateless');
 
-/**
- * `plain-tables` means that every statement was marked `isPlainTableDdl`, and `stateless` that the others were marked
- * `isStatelessDdl`.
- */
-export type SchemaChange = 'plain-tables' | 'stateless' | 'any';
+/** The highest level among a transaction's statements. Other sessions treat `hidden-state` as `any`. */
+export type SchemaChange = Exclude<CatalogChange, 'none' | 'hidden-state'>;
 
 /** How a statement made DDL visible: at once, or whenever the prepared transaction `name` is committed. */
 export type DdlOutcome =
@@ -45,10 +39,9 @@ export class PendingDdl {
    * and PREPARE TRANSACTION then roll back.
    */
   apply(statement: Statement, isAborted: boolean): DdlOutcome {
-    if (statement.kind === 'write' && statement.keepsCatalog) return NONE;
-    if (statement.kind === 'write' && statement.isPlainTableDdl) this.#change ??= 'plain-tables';
-    else if (mayChangeCatalog(statement) && this.#change !== 'any')
-      this.#change = isStatelessDdl(statement) ? 'stateless' : 'any';
+    const change = statement.catalogChange;
+    if (change !== 'none' && exceedsChange(change, this.#change ?? 'none'))
+      this.#change = change === 'hidden-state' ? 'any' : change;
     if (statement.kind !== 'transaction') return NONE;
     const { control } = statement;
     switch (control.kind) {

@@ -3,8 +3,8 @@
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
-import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
-import { type ReferencedNames } from '../statement/parsed-query.ts';
+import type { StatementType } from '../statement/facts.ts';
+import type { ParsedQuery, ReferencedNames, Statement } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel } from '../statement/side-effects.ts';
 
 /**
@@ -62,15 +62,18 @@ export function isReplayVerifiable(
   const maySet = sideEffects !== 'nothing' || effects.some(({ kind }) => kind === 'set-config');
   const readsRows = referencedNames.relations.length + namesOfWrites.relations.length > 0;
   if (maySet && (readsRows || usesTablesInCode(referencedNames))) return false;
-  return statements.every(({ kind, reason: { code } }) => {
-    if (kind === 'transaction' || kind === 'session' || VERIFIABLE_COMMANDS.has(code)) return true;
-    if (OWN_ROW_WRITES.has(code)) return namesOfWrites.relations.length === 0;
-    return kind === 'read' && (code.startsWith('read') || !usesTablesInCode(referencedNames));
+  return statements.every(statement => {
+    const { kind, type, facts } = statement;
+    if (kind === 'transaction' || kind === 'session' || VERIFIABLE_COMMANDS.has(type)) return true;
+    if (kind === 'read') return !facts.has('needs-primary') || !usesTablesInCode(referencedNames);
+    if (kind === 'copy' && statement.direction === 'out') return !facts.has('needs-primary');
+    if (type !== 'select') return OWN_ROW_WRITES.has(type) && namesOfWrites.relations.length === 0;
+    return !facts.has('modifies-rows') && (facts.has('locks-rows') || namesOfWrites.relations.length === 0);
   });
 }
 
-const VERIFIABLE_COMMANDS: ReadonlySet<string> = new Set(['row-lock', 'copy-out', 'show', 'session-state', 'notify']);
-const OWN_ROW_WRITES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'copy-in', 'function-writes']);
+const VERIFIABLE_COMMANDS: ReadonlySet<StatementType> = new Set(['show', 'constraints', 'notify']);
+const OWN_ROW_WRITES: ReadonlySet<StatementType> = new Set(['insert', 'update', 'delete', 'copy']);
 
 /** Functions that return the transaction's start time, which changes when the transaction is replayed. */
 const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
@@ -83,7 +86,7 @@ const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transac
  */
 export function isTransactionIndependentRead({
   destination,
-  reason,
+  followsReplicaHint,
   sideEffects,
   statements,
   functions,
@@ -95,32 +98,25 @@ export function isTransactionIndependentRead({
   return (
     !readsTimeIndirectly &&
     destination === 'replica' &&
-    reason.code !== 'hint-replica' &&
+    !followsReplicaHint &&
     sideEffects === 'nothing' &&
     statements.every(({ kind }) => kind === 'read') &&
     functions.every(({ name }) => !TRANSACTION_TIME_FUNCTIONS.has(name))
   );
 }
 
-function isTransactional(statement: Statement): boolean {
-  const { kind, reason } = statement;
-  switch (kind) {
-    case 'read':
-    case 'write':
-    case 'transaction':
-    case 'session':
-      return reason.code !== 'call' && reason.code !== 'whole-database' && reason.code !== 'two-phase-commit';
-    case 'copy':
-      return statement.via === 'client' && (statement.direction === 'in' || reason.code === 'copy-out');
-    case 'utility':
-      return reason.code !== 'maintenance';
-    case 'router':
-    case 'unknown':
-      return false;
-    default:
-      return kind satisfies never;
-  }
-}
+const NONTRANSACTIONAL: ReadonlySet<StatementType> = new Set([
+  'call',
+  'whole-database',
+  'two-phase-commit',
+  'maintenance',
+  'router',
+]);
+
+const isTransactional = (statement: Statement): boolean =>
+  statement.kind === 'copy'
+    ? statement.via === 'client' && (statement.direction === 'in' || !statement.facts.has('needs-primary'))
+    : statement.kind !== 'unknown' && !NONTRANSACTIONAL.has(statement.type);
 
 function isReplayableFunction(name: string): boolean {
   const category = getBuiltinCategory(name);

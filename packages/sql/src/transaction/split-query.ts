@@ -42,7 +42,7 @@ export function splitTransactionQuery(
   if (count > MAX_STATEMENTS || text.length > MAX_LENGTH || SETTING_DEPENDENT_TEXT.test(text)) return null;
   // Hints and current_query() refer to the whole string.
   // No part may run if another has a syntax error.
-  if (query.statements.some(({ reason }) => reason.code === 'unparsable' || reason.code === 'too-long')) return null;
+  if (query.statements.some(({ type }) => type === 'unparsable' || type === 'too-long')) return null;
   if (query.functions.some(({ name }) => name === 'current_query')) return null;
   if (Object.values(query.hints).some(hint => hint !== null)) return null;
   if (query.statements.slice(0, -1).some(isChained)) return null;
@@ -78,6 +78,8 @@ function getRole(query: ParsedQuery): StatementRole | null {
   if (statement.kind === 'session' && statement.effect.kind === 'deallocate') return 'deallocate';
   if (statement.kind !== 'read' || query.dependsOnTime) return null;
   // The table may be new, and the router may know it by the time this part runs.
-  if (statement.reason.code === 'relation-unknown') return 'unresolved';
+  const mayOnlyLackTable = query.unknownFunctions.length === 0 && !statement.facts.has('runs-user-code');
+  if (query.unknownRelations.length > 0 && mayOnlyLackTable && !statement.facts.has('ignores-hint'))
+    return 'unresolved';
   return isPlainRead(query) ? 'read' : null;
 }

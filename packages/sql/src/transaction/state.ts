@@ -21,37 +21,7 @@ export function statementsMayWrite({ statements, destination }: StatementGroup):
   return destination !== 'replica' && statements.some(statementMayWrite);
 }
 
-function statementMayWrite(statement: Statement): boolean {
-  const { reason } = statement;
-  switch (statement.kind) {
-    case 'write':
-    case 'unknown':
-      return true;
-    case 'utility':
-      return reason.code !== 'show' && reason.code !== 'session-state';
-    case 'copy':
-      return reason.code !== 'copy-out';
-    case 'read':
-      return (
-        reason.code.startsWith('function') ||
-        reason.code.endsWith('-leads') ||
-        reason.code === 'relation-unknown' ||
-        reason.code === 'refused-read-only'
-      );
-    case 'session':
-      // The query of a WITH HOLD cursor runs to completion at commit. A query that needs the primary is assumed to
-      // write.
-      if (statement.effect.kind === 'declare-cursor')
-        return statement.effect.withHold && statement.effect.source === 'primary';
-      return statement.effect.kind === 'execute';
-    case 'transaction':
-      return statement.control.kind === 'commit-prepared';
-    case 'router':
-      return false;
-    default:
-      return statement satisfies never;
-  }
-}
+const statementMayWrite = ({ facts }: Statement): boolean => facts.has('may-write');
 
 /**
  * Returns true if running the group may commit a write. If the connection is lost after such a group was sent, the

@@ -19,6 +19,23 @@ beforeAll(async () => {
   parser = await loadParser();
 });
 
+describe('a second cause is not hidden by the first', () => {
+  const classify = (sql: string) => new SqlClassifier({ parser }).classifyText(sql).parsed;
+
+  it.each([
+    'SELECT pg_stat_get_numscans($2), nextval($1)',
+    'SELECT pg_stat_get_numscans($2), lastval()',
+    'SELECT unknown_function() FROM pg_cursors',
+  ])('a hint does not send %s to a replica', sql => {
+    expect(classify(`/* understudy:replica */ ${sql}`).destination).toBe('primary');
+  });
+
+  it('a WITH query that writes also locks rows', () => {
+    const [statement] = classify('WITH d AS (DELETE FROM a) SELECT FROM b FOR UPDATE').statements;
+    expect([...statement!.facts]).toEqual(expect.arrayContaining(['modifies-rows', 'locks-rows']));
+  });
+});
+
 describe('SqlClassifier', () => {
   it('parses each fingerprint once', () => {
     const parsed: string[] = [];

@@ -43,24 +43,8 @@ export interface ReadRouteStats {
 
 /** Returns true for SELECT, VALUES, TABLE and DECLARE, also if they lock rows or call a function that writes. */
 export function isCountedAsRead(statement: Statement): boolean {
-  const { kind, reason } = statement;
-  if (kind === 'session') return statement.effect.kind === 'declare-cursor';
-  const { code } = reason;
-  if (kind === 'read') return code !== 'explain-read';
-  return kind === 'write' && (code === 'row-lock' || code === 'function-writes' || code === 'select-into');
-}
-
-/** The last step of a dependency path, such as `public.f() → INSERT`, if that step writes or locks rows. */
-const PATH_TO_WRITE =
-  /\u2192 (?:INSERT|UPDATE|DELETE|MERGE|TRUNCATE|NOTIFY|FOR SHARE|(?:nextval|setval|pg_notify)\(\))$/;
-
-/**
- * Returns true if the statement is known to write or to lock rows. A statement that only may write does not count,
- * because the reads after it would then be missing from the share that operators are told.
- */
-export function isKnownToWrite({ kind, reason: { code, detail } }: Statement): boolean {
-  if (kind === 'write' || code === 'copy-in' || code === 'ddl' || code === 'refused-read-only') return true;
-  return detail !== '' && PATH_TO_WRITE.test(detail);
+  if (statement.kind === 'session') return statement.effect.kind === 'declare-cursor';
+  return statement.type === 'select-into' || (statement.type === 'select' && !statement.facts.has('modifies-rows'));
 }
 
 /** A reason why recent reads ran on the primary. */

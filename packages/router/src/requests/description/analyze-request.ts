@@ -9,7 +9,6 @@ import {
   isEndOfTransaction,
   isPlainRead,
   isReplicaSafeInTransaction,
-  isStatelessDdl,
   mayChangeSearchPath,
   type ParsedQuery,
   predictStatusAfterStatements,
@@ -84,7 +83,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     hasUnknownText: statements.some(each => each.kind === 'unknown'),
     mayWrite,
     mayWriteDespiteClassification,
-    mayCommitInternally: statements.some(mayCommitInternally),
+    mayCommitInternally: statements.some(({ facts }) => facts.has('may-commit')),
     sideEffects,
     callsStatefulCode,
     mayChangeSearchPath: sideEffects !== 'nothing' || texts.some(mayChangeSearchPath),
@@ -98,9 +97,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
     mayChangeCommitLevel: boundEffects.some(each => mayChangeSetting(each, name => name === 'synchronous_commit')),
     explicitLocks: findExplicitLocks(request),
-    readsStatementStatistics: statements.some(
-      each => each.kind === 'read' && each.reason.detail.includes('pg_stat_statements'),
-    ),
+    readsStatementStatistics: statements.some(({ facts }) => facts.has('reads-statement-statistics')),
     unresolvedNames: queries.flatMap(listUnresolvedNames),
     checkout: {
       runsQueries: statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'),
@@ -154,7 +151,8 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       each.effectsByStatement.every(([effect]) => effect && effect.kind !== 'set-config'),
     ),
     isOnlySetOrShow: hasOnly(isSetOrShow),
-    isOnlyStatelessDdlOrControl: isFullyKnown && hasOnly(each => each.kind === 'transaction' || isStatelessDdl(each)),
+    isOnlyStatelessDdlOrControl:
+      isFullyKnown && hasOnly(each => each.kind === 'transaction' || each.facts.has('stateless')),
     isOnlyQueriesOrDml: statements.every(isQueryOrDml),
     setupServer: isFullyKnown ? findSetupServer(queries) : null,
     isSyntacticallyRead: hasOnly(isReadOrCopyOut) && queries.every(each => each.statements.length > 0),
@@ -173,19 +171,11 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
 }
 
 function findExplicitLocks({ statements, effects }: ClientRequest): RequestDescription['explicitLocks'] {
-  const locksTable = statements.some(({ reason }) => reason.code === 'lock-table');
+  const locksTable = statements.some(({ type }) => type === 'lock-table');
   if (locksTable || effects.some(({ kind }) => kind === 'advisory-lock')) return 'unverifiable';
   if (effects.some(({ kind }) => kind === 'execute')) return 'possible';
-  return statements.some(({ reason }) => LOCKING_REASONS.has(reason.code)) ? 'possible' : null;
+  return statements.some(({ facts }) => facts.has('may-lock-rows')) ? 'possible' : null;
 }
-
-const LOCKING_REASONS: ReadonlySet<string> = new Set([
-  'row-lock',
-  'function-leads',
-  'function-unknown',
-  'call',
-  'do-block',
-]);
 
 const calls = ({ functions }: ParsedQuery, pattern: RegExp): boolean =>
   functions.some(({ name }) => pattern.test(name));
@@ -199,11 +189,8 @@ function getSideEffectsOfCalledCode(request: ClientRequest, queries: readonly Pa
   return queries.some(({ sideEffects }) => sideEffects === 'settings') ? 'settings' : 'nothing';
 }
 
-const mayWriteUnnoticed = ({ reason, effects }: ParsedQuery): boolean =>
-  reason.code === 'hint-replica' || effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'declare-cursor');
-
-const mayCommitInternally = ({ kind, reason: { code, detail } }: Statement): boolean =>
-  code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently');
+const mayWriteUnnoticed = ({ followsReplicaHint, effects }: ParsedQuery): boolean =>
+  followsReplicaHint || effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'declare-cursor');
 
 const listUnresolvedNames = ({ unknownRelations, unknownFunctions }: ParsedQuery): readonly string[] =>
   unknownRelations.concat(unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`));
@@ -211,17 +198,15 @@ const listUnresolvedNames = ({ unknownRelations, unknownFunctions }: ParsedQuery
 /** Returns true if the text itself reads a setting that may be a custom one. */
 const readsSettings = (query: ParsedQuery): boolean =>
   calls(query, /^current_setting$/) ||
-  query.statements.some(
-    ({ reason: { code, detail } }) => code === 'do-block' || (code === 'show' && detail.includes('.')),
-  );
+  query.statements.some(({ type, subject }) => type === 'do-block' || (type === 'show' && subject.includes('.')));
 
 const isSetOrShow = (statement: Statement): boolean =>
   statement.kind === 'session'
     ? ['set', 'reset', 'reset-all'].includes(statement.effect.kind)
-    : statement.kind === 'utility' && statement.reason.code === 'show';
+    : statement.type === 'show';
 
-const isReadOrCopyOut = ({ kind, reason }: Statement): boolean =>
-  kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
+const isReadOrCopyOut = (statement: Statement): boolean =>
+  statement.kind === 'read' || (statement.kind === 'copy' && statement.direction === 'out');
 
 function isPlainEnd(group: Pick<ParsedQuery, 'statements'>): boolean {
   const control = getSoleTransactionControl(group);
@@ -242,7 +227,7 @@ function hasRepeatableMessages(
   { kind, messages, statements }: ClientRequest,
   queries: readonly ParsedQuery[],
 ): boolean {
-  if (queries.some(readsSettings) || statements.some(({ reason }) => reason.code === 'show')) return false;
+  if (queries.some(readsSettings) || statements.some(({ type }) => type === 'show')) return false;
   if (kind !== 'extended') return true;
   return (
     EXECUTIONS.test(listMessageTypes({ messages })) &&

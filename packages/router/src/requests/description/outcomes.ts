@@ -12,7 +12,7 @@ import { describeRequest } from './describe-request.ts';
  */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
   // A routing hint makes a statement count as a read, but the statement can still write if it runs on the primary.
-  const hasReplicaHint = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
+  const hasReplicaHint = request.texts.some(text => text.parsed.followsReplicaHint);
   if (
     statementsMayCommitWrite(
       hasReplicaHint ? { statements: request.statements, destination: 'primary' } : request,

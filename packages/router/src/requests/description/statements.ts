@@ -13,14 +13,12 @@ export const isCommit = (statement: Statement): boolean =>
 export const isRollbackOrRollbackTo = (statement: Statement): boolean =>
   statement.kind === 'transaction' && ['rollback', 'rollback-to'].includes(statement.control.kind);
 
-const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte']);
-
-export const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
-  (kind === 'write' && DML_REASONS.has(reason.code)) || kind === 'read';
+export const isQueryOrDml = ({ kind, facts }: Statement): boolean =>
+  kind === 'read' || (kind === 'write' && facts.has('modifies-rows'));
 
 /** Returns true for commands such as VACUUM, ANALYZE and REINDEX, which leave the rows of users' tables as they are. */
-export const isOnlyMaintenance = (statement: Statement): boolean =>
-  statement.kind === 'utility' && statement.reason.code === 'maintenance' && !statement.writesRows;
+export const isOnlyMaintenance = ({ type, facts }: Statement): boolean =>
+  type === 'maintenance' && !facts.has('modifies-rows');
 
 /** Returns false for COMMIT, and for the commands that may commit by themselves, such as CALL, VACUUM and some DDL. */
 export const commitsOnlyAtSync = (statement: Statement): boolean =>
@@ -28,8 +26,7 @@ export const commitsOnlyAtSync = (statement: Statement): boolean =>
     ? ['begin', 'savepoint', 'release', 'rollback-to'].includes(statement.control.kind)
     : statement.kind === 'session'
       ? statement.effect.kind === 'set' || statement.effect.kind === 'reset'
-      : isQueryOrDml(statement) ||
-        ['row-lock', 'function-writes', 'notify', 'lock-table', 'show'].includes(statement.reason.code);
+      : isQueryOrDml(statement) || ['select', 'notify', 'lock-table', 'show'].includes(statement.type);
 
 /** Returns true for the effect of currval() and lastval(). */
 export const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
@@ -80,7 +77,7 @@ export function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
 export function pinForUnknownEffects(statements: readonly Statement[]): BackendPinReason {
   const unparsed = statements.find(({ kind }) => kind === 'unknown');
   if (unparsed === undefined) return 'settings that cannot be known';
-  return unparsed.reason.code === 'too-long'
+  return unparsed.type === 'too-long'
     ? 'effects of SQL that is too long to analyze'
     : 'effects of SQL that the router cannot parse';
 }

@@ -6,12 +6,12 @@ import type { MemberId } from '@understudy/core/cluster';
 import {
   type ConsistencyLevel,
   EVENTUAL_CONSISTENCY,
-  isClassificationCode,
+  isReasonOfText,
   type RouteReason,
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, needsDiskSpace } from '@understudy/sql';
+import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, type ParsedQuery } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, isConfinedToFailedTransaction } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
@@ -124,7 +124,7 @@ export function decideRoute(
     route.kind === 'primary' &&
     !state.hasBackendTransaction &&
     fullPrimary !== null &&
-    request.texts.some(text => needsDiskSpace(text.parsed));
+    request.texts.some(({ parsed }) => parsed.statements.some(({ facts }) => facts.has('adds-rows')));
   if (hasInFlight && (fillsDisk || route.kind === 'move')) return { kind: 'await' };
   return fillsDisk ? { kind: 'disk-full', member: fullPrimary } : route;
 }
@@ -278,7 +278,7 @@ function findReasonToExpectWrite(
 function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: SessionState): RouteReason {
   if (transactionHasWritten) return routeReason('transaction-has-written');
   const reason = transaction?.primaryReason ?? null;
-  return reason === null || isClassificationCode(reason.code) ? routeReason('in-transaction') : reason;
+  return reason === null || isReasonOfText(reason) ? routeReason('in-transaction') : reason;
 }
 
 /**
@@ -361,15 +361,7 @@ const NEED_FOR_PRIMARY_TTL_MS = 3_600_000;
 const hasRecentlyNeededPrimary = ({ texts, arrivedAtMs }: ClientRequest): boolean =>
   texts.some(({ runStats }) => arrivedAtMs - (runStats.neededPrimaryAtMs ?? -Infinity) < NEED_FOR_PRIMARY_TTL_MS);
 
-const WRITE_REASONS: ReadonlySet<string> = new Set([
-  'insert',
-  'update',
-  'delete',
-  'merge',
-  'writing-cte',
-  'row-lock',
-  'ddl',
-]);
+const isUnparsable = ({ statements }: ParsedQuery): boolean => statements.some(({ type }) => type === 'unparsable');
 
 /**
  * Returns true if the request has no real need of the primary, and a move there would lose the snapshot: any server
@@ -378,19 +370,20 @@ const WRITE_REASONS: ReadonlySet<string> = new Set([
 function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
   const { complete, texts, statements } = request;
   if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete) return false;
-  if (statements.length > 1 && (request.kind !== 'query' || texts[0]!.parsed.reason.code !== 'unparsable'))
-    return false;
+  if (statements.length > 1 && (request.kind !== 'query' || !isUnparsable(texts[0]!.parsed))) return false;
   if (request.runsUnknownSql) return texts.length === 0 && describeRequest(request).onlyFetchesFromPortals;
-  return texts.every(({ parsed: { reason, mayBeRewritten } }) => {
-    // The cached catalog omits some system objects that do exist.
-    if (reason.code === 'relation-unknown' || reason.code === 'function-unknown')
-      return context.namesMissingObjects && !reason.detail.startsWith('pg_');
-    if (reason.code === 'lock-table') return reason.detail === 'access share';
+  return texts.every(({ parsed }) => {
+    const version = state.transaction?.connection?.parameters.get('server_version') ?? '';
     // A newer server may accept the text, which may then do anything.
-    if (reason.code === 'unparsable')
-      return (
-        Number.parseInt(state.transaction?.connection?.parameters.get('server_version') ?? '', 10) <= GRAMMAR_MAJOR
-      );
-    return WRITE_REASONS.has(reason.code) && !mayBeRewritten;
+    if (isUnparsable(parsed)) return Number.parseInt(version, 10) <= GRAMMAR_MAJOR;
+    const [statement] = parsed.statements;
+    if (statement === undefined) return false;
+    const { kind, type, facts } = statement;
+    if (kind === 'write')
+      return (type === 'ddl' || facts.has('modifies-rows') || facts.has('locks-rows')) && !parsed.mayBeRewritten;
+    if (kind !== 'read' && kind !== 'copy') return facts.has('takes-read-locks');
+    // The cached catalog omits some system objects that do exist.
+    const missing = [...parsed.unknownRelations, ...parsed.unknownFunctions.map(({ schema, name }) => schema ?? name)];
+    return context.namesMissingObjects && missing.some(name => !name.startsWith('pg_'));
   });
 }
