@@ -1,5 +1,5 @@
 import { readdirSync, readFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { describe, expect, it } from 'vitest';
 
@@ -17,12 +17,10 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
   );
 
 /** The only files that import values from core: wording and backoff that they share with the server. */
-const USERS_OF_CORE = new Set([
-  'state/feed.ts',
-  'view/glossary-tooltip.tsx',
-  'view/events.tsx',
-  'view/workload/activity.tsx',
-]);
+const USERS_OF_CORE = new Set(['state/feed.ts', 'view/glossary-tooltip.tsx', 'view/events.tsx', 'view/activity.tsx']);
+
+/** The folders of `src`, from the highest layer to the lowest. A folder may import only itself and later ones. */
+const LAYERS = ['.', 'view', 'state', 'model', 'api'];
 
 describe('the page', () => {
   it('imports only API types, cluster types and shared wording from other packages', () => {
@@ -35,6 +33,16 @@ describe('the page', () => {
         !(isType || USERS_OF_CORE.has(name)) ||
         !(from.endsWith('/server/src/api/types.ts') || /^@understudy\/core\/(cluster|activity)$/.test(from)),
     );
+    expect(wrong).toEqual([]);
+  });
+
+  it('imports only from the same folder or a lower layer', () => {
+    const local = imports.filter(({ from }) => from.startsWith('.') && !from.includes('server/'));
+    expect(local.length).toBeGreaterThan(50);
+    const wrong = local.filter(({ name, from }) => {
+      const layer = LAYERS.indexOf(dirname(name));
+      return layer === -1 || LAYERS.indexOf(dirname(join(dirname(name), from))) < layer;
+    });
     expect(wrong).toEqual([]);
   });
 

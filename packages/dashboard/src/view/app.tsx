@@ -3,21 +3,21 @@
 import type { JSX } from 'preact';
 import { activeDialog, clusterStatus } from '../state/store.ts';
 import { tourStatus } from '../state/tour.ts';
+import { ActivityPanel } from './activity.tsx';
 import { CapacityPanel } from './capacity.tsx';
 import { LagChart, TrafficChart } from './charts.tsx';
 import { ConfirmDialog } from './confirm-dialog.tsx';
-import { ElectionsPanel } from './elections.tsx';
+import { ElectionsPanel } from './elections-panel.tsx';
 import { EventsPanel } from './events.tsx';
 import { PageHeader } from './header.tsx';
 import { HealthBanner } from './health-banner.tsx';
 import { MemberDialog } from './member-dialog.tsx';
 import { ReadsPanel } from './reads.tsx';
+import { StatementStatisticsPanel } from './statement-statistics.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
 import { UnlockDialog } from './unlock-dialog.tsx';
-import { ActivityPanel } from './workload/activity.tsx';
-import { StatementStatisticsPanel } from './workload/statement-statistics.tsx';
 
 /** Renders the open dialog, if any. */
 export function ActiveDialog(): JSX.Element | null {

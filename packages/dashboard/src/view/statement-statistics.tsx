@@ -2,12 +2,12 @@
 
 import { signal } from '@preact/signals';
 import type { JSX } from 'preact';
-import type { StatementStatisticsResponse } from '../../../../server/src/api/types.ts';
-import { ApiError, fetchStatementStatistics } from '../../api/client.ts';
-import { formatCount, formatDuration } from '../../model/format.ts';
-import { activeDialog, apiToken } from '../../state/store.ts';
-import { MessageText } from '../message-text.tsx';
-import { StatementTable } from '../statements.tsx';
+import type { StatementStatisticsResponse } from '../../../server/src/api/types.ts';
+import { ApiError, fetchStatementStatistics } from '../api/client.ts';
+import { formatCount, formatDuration } from '../model/format.ts';
+import { activeDialog, apiToken } from '../state/store.ts';
+import { MessageText } from './message-text.tsx';
+import { StatementTable } from './statements.tsx';
 
 /** The last response, or the text of the last error. */
 const statistics = signal<StatementStatisticsResponse | string | null>(null);

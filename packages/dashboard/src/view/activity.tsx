@@ -12,11 +12,11 @@ import {
   type SessionActivity,
 } from '@understudy/core/activity';
 import type { JSX } from 'preact';
-import { ApiError, fetchActivity, stopActivity } from '../../api/client.ts';
-import { formatDuration } from '../../model/format.ts';
-import { activeDialog, apiToken } from '../../state/store.ts';
-import { Modal } from '../modal.tsx';
-import { StatementTable } from '../statements.tsx';
+import { ApiError, fetchActivity, stopActivity } from '../api/client.ts';
+import { formatDuration } from '../model/format.ts';
+import { activeDialog, apiToken } from '../state/store.ts';
+import { Modal } from './modal.tsx';
+import { StatementTable } from './statements.tsx';
 
 /** A longer list begins with counts, and is cut off here. */
 const MAX_ROWS = 100;
