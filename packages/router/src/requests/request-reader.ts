@@ -415,16 +415,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     );
   }
 
-  /**
-   * Returns true if the text is unclassified only because the parser was being replaced. The text then waits for the
-   * new parser, so that a failure on one client's statement does not change how other clients' statements are handled.
-   */
-  #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void>): boolean {
-    if (!parsed.statements[0]?.facts.has('provisional')) return false;
-    this.#deferUntil(replacement);
-    return true;
-  }
-
   #deferUntil(event: Promise<void>): void {
     this.#defer(() => false);
     void event.then(() => {
@@ -465,7 +455,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       throw new ProtocolError('a Query message has no end');
     if (this.#longText?.state.kind === 'failed')
       return this.#refuse(this.#longText.state.error.toErrorResponse(), 'query');
-    const { parserReplacement } = this.#classifier;
     let analyzed = this.#analyzeIfUnusual(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.hasDeferredMessages) return;
     analyzed ??= this.#classifier.analyze(chunk, start + FRAME_HEADER_BYTES, end - 1);
@@ -473,7 +462,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     if (parsed.effects.length > 0 && this.#misreadsSettingName(parsed))
       analyzed = this.#classifier.createUnknown('read-otherwise');
     const sql = analyzed.classification;
-    if (parserReplacement && this.#mustWaitForParser(sql, parserReplacement)) return;
     if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return;
     const request = mayCopyIn(sql)
       ? this.#advance(message, 'query-copy')
@@ -542,7 +530,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
         return this.#refuse(error, 'statement', name);
       }
     }
-    const { parserReplacement } = this.#classifier;
     const analyzed = this.#analyzeIfUnusual(chunk, nameEnd + 1, textEnd);
     if (this.hasDeferredMessages) return;
     let text =
@@ -558,7 +545,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
         end,
         this.#classifier.createUnknown('read-otherwise'),
       );
-    if (parserReplacement && this.#mustWaitForParser(text.classification, parserReplacement)) return;
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return;
     const request = this.#advance(message, 'statement', text.classification);

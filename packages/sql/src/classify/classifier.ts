@@ -178,11 +178,6 @@ export class SqlClassifier {
     return this.#catalogGeneration;
   }
 
-  /** While the parser is being replaced, a promise that resolves when that has ended. Otherwise null. */
-  get parserReplacement(): Promise<void> | null {
-    return this.#parser.replacement ?? null;
-  }
-
   #analyzeScanned(scanned: Fingerprinter, tree?: PartialTree): AnalyzedText {
     const { bytes, length, data, order, traits, tooLong } = scanned;
     if (tooLong) return this.createUnknown('too-long');

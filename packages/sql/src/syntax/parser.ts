@@ -18,10 +18,8 @@ export interface ParseTree {
 
 /** PostgreSQL's parser, in practice libpg-query. */
 export interface SqlParser {
-  /** Returns null if the grammar rejects the text. Throws if the parser itself fails, or is being replaced. */
+  /** Returns null if the grammar rejects the text. Throws if the parser itself fails. */
   parse(sql: string): ParseTree | null;
-  /** While the parser is being replaced after a failure, a promise that resolves when that has ended. */
-  readonly replacement?: Promise<void> | null;
 }
 
 /** The major version of PostgreSQL whose grammar the parser has. */
