@@ -9,8 +9,6 @@ export interface LoginProfile {
    * connection opened before it changed must not serve a client that logged in after the change.
    */
   readonly signature: string;
-  /** OID of the role. The OID changes when a role is dropped and recreated. */
-  readonly roleOid: string;
   /** OID of the database, or '' if unknown. */
   readonly databaseOid: string;
   /** True if the database has a login event trigger (PostgreSQL 17), which can make every session different. */
@@ -40,7 +38,6 @@ export interface LoginProfile {
  */
 export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
-  roleOid: '',
   databaseOid: '',
   hasLoginTrigger: false,
   hasDateStyle: false,
@@ -50,7 +47,7 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
-const COLUMN_COUNT = 7;
+const COLUMN_COUNT = 6;
 const ROUTER_SETTING_PREFIX = 'understudy.';
 const DATE_STYLE_PREFIX = 'DateStyle=';
 
@@ -65,7 +62,6 @@ const LOGIN_PROFILE_COLUMNS = `
   pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
     CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END),
-  r.oid,
   d.oid,
   d.dathasloginevt,
   pg_catalog.pg_conf_load_time(),
@@ -105,12 +101,11 @@ const getPrecedence = ([role, database]: StoredSettings): number => 2 * Number(r
  */
 export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
   if (row === undefined || row.length < COLUMN_COUNT) return UNKNOWN_LOGIN_PROFILE;
-  const [attributes, role, database, trigger, configLoadTime, reserved, settings] = row.slice(-COLUMN_COUNT);
+  const [attributes, database, trigger, configLoadTime, reserved, settings] = row.slice(-COLUMN_COUNT);
   const stored = (JSON.parse(settings ?? '[]') as StoredSettings[]).sort((a, b) => getPrecedence(a) - getPrecedence(b));
   const entries = stored.flatMap(each => each[3]);
   return {
     signature: `${attributes} ${stored.map(each => `${getPrecedence(each)}:${each[2]}`)}`,
-    roleOid: role ?? '',
     databaseOid: database ?? '',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: entries.some(entry => entry.startsWith(DATE_STYLE_PREFIX)),

@@ -9,7 +9,6 @@ const identity = (user: string, key: number): ClientIdentity => ({
 const profile = (change: Partial<LoginProfile> = {}): LoginProfile => ({
   ...UNKNOWN_LOGIN_PROFILE,
   signature: '1',
-  roleOid: '10',
   ...change,
 });
 
@@ -49,7 +48,7 @@ describe('pool users', () => {
   it('the password of a recreated role is not used for clients of the old role', () => {
     const { users } = open();
     const before = users.resolve(identity('ann', 1), 'db', new Map(), profile());
-    users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2', roleOid: '11' }));
+    users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2' }));
     expect(before.identity.credential).toMatchObject({ hash: '1' });
   });
 
