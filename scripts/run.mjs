@@ -20,6 +20,7 @@ const PROGRAMS = {
     interruptions: ['bench/machines/interruptions.ts', 'network interruptions under each failover profile'],
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
     migrations: ['bench/migrations.ts', 'a migration under readers and a pg_restore, beside a direct connection'],
+    optimisations: ['bench/optimisations.ts', 'the CPU time that an optimisation saves, against a checkout without it'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
     clients: ['bench/client-list.ts', "a client's longest wait while 10,000 others are listed"],

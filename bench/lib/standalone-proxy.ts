@@ -15,10 +15,11 @@ export async function startStandaloneProxy(
   primary: Endpoint,
   replicas: readonly Endpoint[],
   directory: string,
+  bin: string = UNDERSTUDY_BIN,
 ): Promise<StandaloneProxy> {
   const port = await freePort();
   const servers = [primary, ...replicas].map(server => `${server.host}:${server.port}`).join();
-  const args = [UNDERSTUDY_BIN, 'proxy', '--servers', servers, '--router-user', primary.user, '--port', String(port)];
+  const args = [bin, 'proxy', '--servers', servers, '--router-user', primary.user, '--port', String(port)];
   const env = { UNDERSTUDY_ROUTER_PASSWORD: primary.password, UNDERSTUDY_PROXY_WORKERS: '1' };
   const server = await startServer(process.execPath, args, port, join(directory, `proxy-${port}.log`), env);
   return { ...server, endpoint: { ...primary, port } };
