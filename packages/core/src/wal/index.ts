@@ -1,4 +1,4 @@
-// PostgreSQL's write-ahead log as bytes: file names, pages and records. The server package supplies the bytes.
+// PostgreSQL's write-ahead log as bytes: file names, pages and records. Other packages supply the bytes.
 
 export { crc32c } from './crc32c.ts';
 export { findWrongDatabaseCopy, isDatabaseFileCopy } from './database-copies.ts';
