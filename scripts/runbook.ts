@@ -1,23 +1,8 @@
-// Generates the runbook's entries from the catalogue of alarms and from the alert rules.
+// Generates the runbook's entries from the table of conditions and from the alert rules.
 
 import { readFileSync } from 'node:fs';
-import { ALARM_ADVICE, ALARMS, type AlarmCode } from '@understudy/core/failover';
+import { ADVICE, GUIDES, listAlarms } from '@understudy/core/failover';
 import { parse } from 'yaml';
-
-/** The page with the background of an alarm. The first pattern that matches its code applies. */
-const GUIDES: readonly (readonly [RegExp, string])[] = [
-  [/^archive-command/, '[backup tools](operating/backup-tools.md#when-archiving-fails)'],
-  [/^archive-/, '[backups](operating/backups.md)'],
-  [/^(source|standby)-/, '[standby clusters](operating/standby-cluster.md)'],
-  [/^(store|creation)-/, '[when etcd is lost](operating/three-machines.md#when-etcd-is-lost)'],
-  [/^(slot|subscription)-/, '[logical replication](operating/logical-replication.md)'],
-  [/^setting/, '[settings](operating/settings-and-restarts.md)'],
-  [/^(connections|vacuum)-/, '[clients](operating/clients.md)'],
-  [/^router-full/, '[a full router](pooling.md#a-full-router)'],
-  [/^access-/, '[access rules](operating/access.md)'],
-  [/-damaged$|^(data|rebuild|repair)-/, '[damaged data](operating/administration.md#damaged-data)'],
-  [/^(primary|replica|election|needs|only|writes)-/, '[failover](failover.md#what-you-can-predict)'],
-];
 
 interface AlertRule {
   readonly alert: string;
@@ -38,12 +23,11 @@ export function runbookLines(): readonly string[] {
 }
 
 function alarmEntries(): readonly string[] {
-  return Object.entries(ALARMS)
-    .sort(([a], [b]) => (a < b ? -1 : 1))
-    .flatMap(([code, { problem, effect, remedy }]) => {
-      const guide = GUIDES.find(([pattern]) => pattern.test(code))?.[1];
-      const steps = [remedy, ...(ALARM_ADVICE[code as AlarmCode] ?? []).map(({ text }) => text)].join(' ');
-      return [`### ${code}`, `${problem} ${effect}`, `**What to do:** ${steps}${guide ? ` See ${guide}.` : ''}`];
+  return listAlarms()
+    .toSorted(([a], [b]) => (a < b ? -1 : 1))
+    .flatMap(([code, { problem, effect, remedy, advice = [], guide }]) => {
+      const steps = [remedy, ...advice.map(name => ADVICE[name]), ...(guide ? [`See ${GUIDES[guide]}.`] : [])];
+      return [`### ${code}`, `${problem} ${effect}`, `**What to do:** ${steps.join(' ')}`];
     })
     .map(text => text.replaceAll(/\{(\w+)\}/g, (_, name: string) => name.toUpperCase()));
 }

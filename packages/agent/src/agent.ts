@@ -23,9 +23,9 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import {
+  AGENT_ALARMS,
   type AgentDecision,
   type AgentView,
-  type AlarmCode,
   computePeerProbeTimings,
   decideNextActions,
   formatAlarm,
@@ -431,10 +431,10 @@ export class Agent {
     const failure = error && explainDeniedAccess(error, this.#options.directory);
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const { member } = this.#options;
-      const code: AlarmCode = 'data-unreadable';
+      const code = 'data-unreadable';
       // The agent can publish no report without the control file, so the event itself carries the alarm.
       if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt')
-        this.#emit('alarm', formatAlarm(code, { member, why: failure.message }), { code });
+        this.#emit('alarm', formatAlarm(AGENT_ALARMS[code], { member, why: failure.message }), { code });
       else
         this.#emit(
           'action-failed',

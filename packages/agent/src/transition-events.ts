@@ -10,20 +10,18 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import {
+  AGENT_ALARMS,
+  type AgentAlarmCode,
   type AgentDecision,
   type AgentView,
-  type AlarmCode,
   type AlarmDetails,
+  fillPlaceholders,
   findAlarmEnding,
   formatAlarm,
   formatAlarmEnding,
-  formatAlarmProblem,
 } from '@understudy/core/failover';
 
 type EmitEvent = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
-
-/** The alarms about failed attempts to start or rebuild the server. Their cause is the last such failure. */
-const RETRY_ALARMS: ReadonlySet<AlarmCode> = new Set(['primary-cannot-start', 'replica-cannot-start', 'repair-failed']);
 
 /** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
 export class TransitionEventEmitter {
@@ -32,9 +30,9 @@ export class TransitionEventEmitter {
   #serverKind: ServerReport['kind'] | null = null;
   #wasDown = false;
   #hasDiskSpace = true;
-  #alarms: ReadonlyMap<AlarmCode, AlarmDetails> = new Map();
+  #alarms: ReadonlyMap<AgentAlarmCode, AlarmDetails> = new Map();
   /** The alarms whose end has not been reported yet, each with the state in which it was last raised. */
-  readonly #openAlarms = new Map<AlarmCode, { readonly details: AlarmDetails; readonly state: ClusterState }>();
+  readonly #openAlarms = new Map<AgentAlarmCode, { readonly details: AlarmDetails; readonly state: ClusterState }>();
 
   constructor(member: MemberId, emit: EmitEvent) {
     this.#member = member;
@@ -91,20 +89,20 @@ export class TransitionEventEmitter {
    * the last start or rebuild failed.
    */
   updateAlarms(decisions: readonly AgentDecision[], view: AgentView, nowMs: number, failure: string | null): void {
-    const alarms = new Map<AlarmCode, AlarmDetails>();
+    const alarms = new Map<AgentAlarmCode, AlarmDetails>();
     for (const { action, inputs } of decisions) {
       if (action.kind !== 'alarm') continue;
-      const code = action.code as AlarmCode;
-      alarms.set(code, { ...inputs, member: this.#member, ...(RETRY_ALARMS.has(code) && { why: failure }) });
+      const { code } = action;
+      alarms.set(code, { ...inputs, member: this.#member, ...(AGENT_ALARMS[code].isRetried && { why: failure }) });
     }
     // An attempt that has only just begun has not solved the problem.
     if (this.#serverKind === 'starting')
-      for (const [code, details] of this.#alarms) if (RETRY_ALARMS.has(code)) alarms.set(code, details);
+      for (const [code, details] of this.#alarms) if (AGENT_ALARMS[code].isRetried) alarms.set(code, details);
     let newProblem: string | null = null;
     for (const [code, details] of alarms) {
       if (!this.#openAlarms.has(code)) {
-        this.#emit('alarm', formatAlarm(code, details), { ...details, code });
-        newProblem = formatAlarmProblem(code, details);
+        this.#emit('alarm', formatAlarm(AGENT_ALARMS[code], details), { ...details, code });
+        newProblem = fillPlaceholders(AGENT_ALARMS[code].problem, details);
       }
       this.#openAlarms.set(code, { details, state: view.state });
     }
@@ -116,7 +114,10 @@ export class TransitionEventEmitter {
           : { kind: 'superseded' as const, by: newProblem };
       if (ending === null) continue;
       this.#openAlarms.delete(code);
-      this.#emit('alarm-cleared', formatAlarmEnding(code, details, ending), { code, ending: ending.kind });
+      this.#emit('alarm-cleared', formatAlarmEnding(AGENT_ALARMS[code], details, ending), {
+        code,
+        ending: ending.kind,
+      });
     }
     this.#alarms = alarms;
   }

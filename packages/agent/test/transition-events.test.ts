@@ -1,5 +1,5 @@
 import type { ClusterState, ServerReport } from '@understudy/core/cluster';
-import type { AlarmCode } from '@understudy/core/failover';
+import type { AgentAlarmCode } from '@understudy/core/failover';
 import { expect, test } from 'vitest';
 import { buildView, healthyReports, NOW_MS } from '../../core/test/failover/view-builder.ts';
 import { TransitionEventEmitter } from '../src/transition-events.ts';
@@ -7,7 +7,7 @@ import { TransitionEventEmitter } from '../src/transition-events.ts';
 const STOPPED = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;
 
 interface Iteration {
-  readonly alarm?: AlarmCode;
+  readonly alarm?: AgentAlarmCode;
   readonly server?: ServerReport;
   readonly state?: Partial<ClusterState>;
 }

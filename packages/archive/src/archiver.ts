@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { backoffMs, type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
-import { ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
+import { ARCHIVE_ALARMS, ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import { REPLICATION_ROLE } from '@understudy/postgres/config';
@@ -354,7 +354,7 @@ export class Archiver {
     if (alarm && alarm !== previousAlarm) {
       const { displayName } = this.#storage;
       const why = isRefused || message.includes(displayName) ? message : `${displayName}: ${message}`;
-      this.#emit(alarm, null, formatAlarm(alarm, { why }));
+      this.#emit(alarm, null, formatAlarm(ARCHIVE_ALARMS[alarm], { why }));
     }
     this.#sendStatus();
   }

@@ -19,7 +19,7 @@ import {
   type ServerReport,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
-import { type AgentView, isElectionInProgress, type ServerProblemAlarmCode } from '@understudy/core/failover';
+import { type AgentAlarmCode, type AgentView, isElectionInProgress } from '@understudy/core/failover';
 import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
@@ -232,7 +232,7 @@ export class ServerMaintenance {
   }
 
   /** `check` resolves to the problem's description, to null if there is none, or to undefined if it was not due. */
-  #track(code: ServerProblemAlarmCode, check: Promise<string | null | undefined>): void {
+  #track(code: AgentAlarmCode, check: Promise<string | null | undefined>): void {
     void this.#steps
       .watch(`checking for ${code}`, check)
       .then(problem => problem !== undefined && this.#problems.update(code, problem));

@@ -2,31 +2,23 @@
 
 import { type EventKind, type MemberId, type ServerProblem, type UnsavedEvent } from '@understudy/core/cluster';
 import {
+  AGENT_ALARMS,
+  type AgentAlarmCode,
   type AlarmEnding,
   formatAlarm,
   formatAlarmEnding,
-  type ServerProblemAlarmCode,
 } from '@understudy/core/failover';
 
-/**
- * A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or
- * be repaired quickly.
- */
+/** A transient problem is reported only after it has lasted this long. */
 const GRACE_PERIOD_MS = 5000;
-const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set([
-  'login-refused',
-  'own-objects-lost',
-  'settings-differ',
-  'subscription-unprotected',
-]);
 
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class ServerProblemTracker {
   readonly #member: MemberId;
   readonly #now: () => number;
-  readonly #firstSeenAtMs = new Map<ServerProblemAlarmCode, number>();
+  readonly #firstSeenAtMs = new Map<AgentAlarmCode, number>();
   readonly #emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void;
-  readonly #descriptionsByCode = new Map<ServerProblemAlarmCode, string>();
+  readonly #descriptionsByCode = new Map<AgentAlarmCode, string>();
 
   constructor(
     member: MemberId,
@@ -42,30 +34,29 @@ export class ServerProblemTracker {
    * Sets or clears one problem. `description` is usually the server's error message, and null clears the problem.
    * Reports and events carry the description in their `words` field.
    */
-  update(code: ServerProblemAlarmCode, description: string | null): void {
+  update(code: AgentAlarmCode, description: string | null): void {
     if (description === null) return this.#end(code, { kind: 'cleared' });
     const previous = this.#descriptionsByCode.get(code) ?? null;
     if (description === previous) return;
+    const alarm = AGENT_ALARMS[code];
     const sinceMs = this.#firstSeenAtMs.get(code) ?? this.#now();
     this.#firstSeenAtMs.set(code, sinceMs);
-    if (TRANSIENT_CODES.has(code) && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
+    if (alarm.isTransient && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
     this.#descriptionsByCode.set(code, description);
     if (previous === null)
-      this.#emit('alarm', formatAlarm(code, { member: this.#member, why: description }), { code, words: description });
+      this.#emit('alarm', formatAlarm(alarm, { member: this.#member, why: description }), { code, words: description });
   }
 
   /** Ends a problem whose check does not apply at present. `because` is a clause that says why. */
-  markUnchecked(code: ServerProblemAlarmCode, because: string): void {
+  markUnchecked(code: AgentAlarmCode, because: string): void {
     this.#end(code, { kind: 'unchecked', because });
   }
 
-  #end(code: ServerProblemAlarmCode, ending: AlarmEnding): void {
+  #end(code: AgentAlarmCode, ending: AlarmEnding): void {
     this.#firstSeenAtMs.delete(code);
     if (!this.#descriptionsByCode.delete(code)) return;
-    this.#emit('alarm-cleared', formatAlarmEnding(code, { member: this.#member }, ending), {
-      code,
-      ending: ending.kind,
-    });
+    const message = formatAlarmEnding(AGENT_ALARMS[code], { member: this.#member }, ending);
+    this.#emit('alarm-cleared', message, { code, ending: ending.kind });
   }
 
   get activeProblems(): readonly ServerProblem[] {

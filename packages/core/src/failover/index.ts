@@ -4,7 +4,7 @@
 // (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby
 // clusters), `checks` (whether an operation is allowed, and what it would do).
 
-export { ALARM_ADVICE, findRefusal, listAlarmAdvice } from './checks/alarm-advice.ts';
+export { findRefusal, listAlarmAdvice } from './checks/alarm-advice.ts';
 export { findArchivedLoss, listForcedCandidates } from './checks/archive-check.ts';
 export { checkOperation } from './checks/check-operation.ts';
 export type { OperationInputs, OperationPlan, OperationRequest, RestartRequest } from './checks/operation.ts';
@@ -19,14 +19,11 @@ export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';
 export * from './model/alarm-endings.ts';
-export {
-  ALARMS,
-  type AlarmCode,
-  type AlarmDetails,
-  formatAlarm,
-  formatAlarmProblem,
-  type ServerProblemAlarmCode,
-} from './model/alarms.ts';
+export * from './model/conditions/advice.ts';
+export * from './model/conditions/agent-alarms.ts';
+export * from './model/conditions/archive-alarms.ts';
+export { type AlarmDetails, fillPlaceholders, formatAlarm } from './model/conditions/condition.ts';
+export * from './model/conditions/table.ts';
 export * from './model/observed-member.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, getHighestTerm, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';

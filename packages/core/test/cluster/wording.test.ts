@@ -11,7 +11,7 @@ import {
   type TermRecord,
   type UnsavedEvent,
 } from '../../src/cluster/index.ts';
-import { ALARMS, type AlarmCode, formatAlarm, formatAlarmEnding } from '../../src/failover/index.ts';
+import { findAlarm, formatAlarm, formatAlarmEnding, listAlarms } from '../../src/failover/index.ts';
 import { buildState, DEFAULT_RULE } from '../failover/view-builder.ts';
 
 function record(term: number, primary: string, change: Partial<TermRecord>): TermRecord {
@@ -121,17 +121,23 @@ test.each([
   expect(lines.join(' ')).toBe(expected);
 });
 
-describe.each(Object.keys(ALARMS) as AlarmCode[])('the alarm %s', code => {
+test.each(['later', 'disk-fills'])('the alarm %s of another version is named with its cause', code => {
+  expect(formatAlarm(findAlarm(code), { member: 'n2', why: 'x' })).toBe(
+    `A newer Understudy on n2 reports the alarm ${code}. Cause: x.`,
+  );
+});
+
+describe.each(listAlarms())('the alarm %s', (_code, alarm) => {
   test('gives the problem, its cause, the effect on writes and reads, and a remedy', () => {
-    expect(formatAlarm(code, { member: 'n2', why: 'FATAL: {x}' })).toMatch(
+    expect(formatAlarm(alarm, { member: 'n2', why: 'FATAL: {x}' })).toMatch(
       /^.+\. Cause: FATAL: \{x\}\. .+ What to do: /,
     );
-    expect(ALARMS[code].effect).toMatch(/writes?|commits/i);
-    expect(ALARMS[code].effect).toMatch(/reads?/i);
+    expect(alarm.effect).toMatch(/writes?|commits/i);
+    expect(alarm.effect).toMatch(/reads?/i);
   });
 
   test('is complete without details, and ends with a sentence', () => {
-    expect(formatAlarm(code, {})).not.toMatch(/undefined|[{}]/);
-    expect(formatAlarmEnding(code, { member: 'n2' }, { kind: 'cleared' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
+    expect(formatAlarm(alarm, {})).not.toMatch(/undefined|[{}]/);
+    expect(formatAlarmEnding(alarm, { member: 'n2' }, { kind: 'cleared' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
   });
 });

@@ -3,10 +3,10 @@
 import { expect, test } from 'vitest';
 import type { ClusterState, MemberReport, SourceServerFault } from '../../src/cluster/index.ts';
 import {
-  ALARMS,
   checkOperation,
   formatAlarm,
   listAlarmAdvice,
+  listAlarms,
   type OperationRequest,
 } from '../../src/failover/index.ts';
 import { buildState, healthyReports, memberSpec, replica, report } from './view-builder.ts';
@@ -61,9 +61,9 @@ test('G18: alarms advise each operation in some situation, and never one that is
       newMemberLocation: 'here',
       isRestartRunning: false,
     } as const;
-    for (const code of Object.keys(ALARMS))
+    for (const [code, alarm] of listAlarms())
       for (const member of Object.keys(inputs.state.members)) {
-        const message = [formatAlarm(code, { member }), ...listAlarmAdvice(code, member, inputs)].join(' ');
+        const message = [formatAlarm(alarm, { member }), ...listAlarmAdvice(code, member, inputs)].join(' ');
         const commands = message.replaceAll(member, 'ID').match(/(?<=`understudy )[^`]+/g) ?? [];
         for (const command of commands.filter(each => !OTHER_COMMANDS.test(each))) {
           expect(() => checkOperation(inputs, requestsFor(member)[command]!), `${code}: ${command}`).not.toThrow();

@@ -5,7 +5,7 @@ import {
   type MemberReport,
   type TermRecord,
 } from '../../src/cluster/index.ts';
-import { type AlarmCode, findAlarmEnding, formatAlarmEnding } from '../../src/failover/index.ts';
+import { AGENT_ALARMS, type AgentAlarmCode, findAlarmEnding, formatAlarmEnding } from '../../src/failover/index.ts';
 import { buildView, DEFAULT_RULE, healthyReports, NOW_MS } from './view-builder.ts';
 
 function record(timeline: number, primary: string, isLossless: boolean): TermRecord {
@@ -13,10 +13,10 @@ function record(timeline: number, primary: string, isLossless: boolean): TermRec
   return { term: timeline, timeline, primary, trigger: 'primary-lost', reason: '', isLossless, lostBytes: 0, ...times };
 }
 
-function endingOf(code: AlarmCode, state: Partial<ClusterState>, n1: Partial<MemberReport>): string {
+function endingOf(code: AgentAlarmCode, state: Partial<ClusterState>, n1: Partial<MemberReport>): string {
   const reports = healthyReports().map(report => (report.id === 'n1' ? { ...report, ...n1 } : report));
   const ending = findAlarmEnding(code, { rule: DEFAULT_RULE }, buildView({ self: 'n1', reports, state }), NOW_MS);
-  return ending === null ? 'open' : formatAlarmEnding(code, { member: 'n1', primary: 'n1' }, ending);
+  return ending === null ? 'open' : formatAlarmEnding(AGENT_ALARMS[code], { member: 'n1', primary: 'n1' }, ending);
 }
 
 const term = DEFAULT_RULE.term + 1;
@@ -27,7 +27,7 @@ const failedOver = (isLossless: boolean, established = true): Partial<ClusterSta
 const proposal = { term, by: 'n1', trigger: 'primary-failing', atMs: 0, noticedMs: 0 } as const;
 const FULL = { diskFullForMs: 1 };
 
-test.each<[string, AlarmCode, Partial<ClusterState>, Partial<MemberReport>, RegExp]>([
+test.each<[string, AgentAlarmCode, Partial<ClusterState>, Partial<MemberReport>, RegExp]>([
   ['the disk has space', 'primary-disk-full', {}, {}, /free space again, and n1 is still the primary/],
   ['the disk is still full', 'primary-disk-full', {}, FULL, /^open$/],
   ['a failover runs', 'primary-disk-full', { proposal }, {}, /^open$/],

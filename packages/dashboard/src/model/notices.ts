@@ -55,31 +55,8 @@ export function buildHealthNotices(
   ];
 }
 
-const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
-  'disk-fills': 'The disk is almost full.',
-  'sessions-near-limit': 'Few connections are left',
-  'long-transaction': 'A long transaction',
-  'sessions-blocked': 'Blocked sessions',
-  'transaction-ids': 'Transaction IDs run out',
-  'slot-holds-wal': 'A replication slot keeps WAL',
-  'subscriber-unprotected': 'A subscriber is not protected',
-  'commits-unprotected': 'Some commits are not protected',
-  'certificate-ends': 'A certificate expires.',
-  'etcd-node-down': 'An etcd node is down.',
-  'etcd-fills': 'etcd is almost full.',
-  'backup-old': 'No recent base backup.',
-  'test-restore-skipped': 'No test restore.',
-  'replicas-unused': 'The replicas get almost no reads.',
-  'settings-not-applied': 'The configuration file is not in effect.',
-  'upgrade-unconfirmed': 'A major upgrade is not confirmed.',
-};
-
-function resourceWarningNotice({ code, member, message }: ResourceWarning): HealthNotice {
-  return {
-    severity: 'warning',
-    title: member === null ? WARNING_TITLES[code] : `${WARNING_TITLES[code]} on ${member}.`,
-    text: message,
-  };
+function resourceWarningNotice({ code, title = code, member, message }: ResourceWarning): HealthNotice {
+  return { severity: 'warning', title: member === null ? `${title}.` : `${title} on ${member}.`, text: message };
 }
 
 function lostContactNotice(connection: ConnectionState, hasStatus: boolean): HealthNotice | null {

@@ -2,7 +2,7 @@
 // offer the status and the operations; a proxy for external servers offers its own.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { formatAlarm } from '@understudy/core/failover';
+import { CONDITIONS, formatAlarm } from '@understudy/core/failover';
 import {
   describeFullRouter,
   type ExternalClusterStatus,
@@ -49,9 +49,9 @@ function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalPro
   const { traffic, outages } = router;
   const code = 'connections-exhausted';
   for (const member of traffic?.exhaustedServers ?? [])
-    cluster.alarms = [...cluster.alarms, { code, member, message: formatAlarm(code, { member }) }];
+    cluster.alarms = [...cluster.alarms, { code, member, message: formatAlarm(CONDITIONS[code], { member }) }];
   if (router.full) {
-    const message = formatAlarm('router-full', describeFullRouter(router.full));
+    const message = formatAlarm(CONDITIONS['router-full'], describeFullRouter(router.full));
     cluster.alarms = [...cluster.alarms, { code: 'router-full', member: 'router', message }];
   }
   const verdict =

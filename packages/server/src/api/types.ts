@@ -128,23 +128,10 @@ export interface ResourceUsageResponse {
 
 /** A condition that is harmless now, but will stop or slow down the cluster unless an operator acts. */
 export interface ResourceWarning {
-  readonly code:
-    | 'disk-fills'
-    | 'sessions-near-limit'
-    | 'long-transaction'
-    | 'sessions-blocked'
-    | 'transaction-ids'
-    | 'slot-holds-wal'
-    | 'subscriber-unprotected'
-    | 'commits-unprotected'
-    | 'certificate-ends'
-    | 'etcd-node-down'
-    | 'etcd-fills'
-    | 'backup-old'
-    | 'test-restore-skipped'
-    | 'replicas-unused'
-    | 'settings-not-applied'
-    | 'upgrade-unconfirmed';
+  /** Such as `disk-fills`. Another version may have other codes. */
+  readonly code: string;
+  /** A heading of a few words. An older version sends none. */
+  readonly title?: string;
   /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;

@@ -8,6 +8,7 @@ import { randomUUID } from 'node:crypto';
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import {
   buildRollingRestartView,
+  findAlarm,
   nextRestartStep,
   type RestartRequest,
   type RestartStep,
@@ -20,7 +21,6 @@ import type { PrimaryChanger } from './primary-change.ts';
 
 /** How long a restart that has failed waits for the other members to load the previous settings. */
 const ROLLBACK_WAIT_MS = 10_000;
-const CANNOT_START_ALARMS = new Set(['primary-cannot-start', 'replica-cannot-start', 'repair-failed']);
 
 /**
  * Runs a rolling restart. Each step is computed from the current state by `nextRestartStep`, so an interrupted restart
@@ -159,7 +159,7 @@ export class RollingRestart {
     const isFinished = (): boolean =>
       this.#primaryChanger.findIntentOutcome(id) !== undefined || (context.state.intent?.id !== id && hasRestarted());
     const cannotStart = (): boolean =>
-      context.reports.get(member)?.alarms.some(code => CANNOT_START_ALARMS.has(code)) === true;
+      context.reports.get(member)?.alarms.some(code => findAlarm(code).isRetried) === true;
     await context.waitUntil(
       () => isFinished() || cannotStart(),
       `The restart of ${member}`,

@@ -27,9 +27,10 @@ import {
   type AlarmDetails,
   assessLogicalSlots,
   describeProtectionGap,
+  fillPlaceholders,
+  findAlarm,
   findRefusal,
   formatAlarm,
-  formatAlarmProblem,
   getSimulatedLagMs,
   isDelayingReplay,
   isFarBehindInReplay,
@@ -96,7 +97,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const ready = verdict === 'healthy' && outages.length === 0;
   // The summary names these alarms only if nothing else in it explains why the cluster is degraded.
   const alarmProblems = ready
-    ? otherAlarms.map(({ code, member, details }) => formatAlarmProblem(code, { ...details, member }))
+    ? otherAlarms.map(({ code, member, details }) => fillPlaceholders(findAlarm(code).problem, { ...details, member }))
     : [];
   const otherProblems = [...outages, ...describeArchiveAlarm(inputs), ...alarmProblems];
   const summary = formatSummary(inputs, facts);
@@ -130,7 +131,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
     alarms: alarms.map(({ member, code, details }) => ({
       member,
       code,
-      message: [formatAlarm(code, { ...details, member }), ...listAdvice(inputs, code, member)].join(' '),
+      message: [formatAlarm(findAlarm(code), { ...details, member }), ...listAdvice(inputs, code, member)].join(' '),
     })),
     ...buildRefusals(inputs, members, ready ? undefined : summary),
     supervisorPid: inputs.supervisorPid,

@@ -41,7 +41,9 @@ function warningCodes(
     ...load,
   };
   const archive = { lastBackupAtMs } as NonNullable<Parameters<typeof findResourceWarnings>[1]['archive']>;
-  return findResourceWarnings(clusterLoad, { archive }, NOW_MS).map(({ code, member }) => `${member ?? '-'} ${code}`);
+  const warnings = findResourceWarnings(clusterLoad, { archive }, NOW_MS);
+  for (const { message } of warnings) expect(message).not.toMatch(/undefined|[{}]/);
+  return warnings.map(({ code, member }) => `${member ?? '-'} ${code}`);
 }
 
 test('a busy but healthy cluster has no warnings', () => {
@@ -50,7 +52,7 @@ test('a busy but healthy cluster has no warnings', () => {
 
 test.each([
   ['- disk-fills', { disk: { freeBytes: 9, sizeBytes: 100 } }, {}],
-  ['- certificate-ends', { certificates: [{ file: 'ca.crt', endsAtMs: NOW_MS + 5 * DAY_MS }] }, {}],
+  ['- certificate-expires', { certificates: [{ file: 'ca.crt', endsAtMs: NOW_MS + 5 * DAY_MS }] }, {}],
   ['- etcd-node-down', { etcd: [{ ...node, role: 'none', trouble: 'no answer' }] as const }, {}],
   ['- etcd-fills', { etcd: [{ ...node, alarms: ['NOSPACE'] }] }, {}],
   ['n1 sessions-near-limit', {}, { sessions: { active: 91 } }],

@@ -10,6 +10,7 @@ import type {
   SourceConnectionSpec,
   WalPosition,
 } from '../../cluster/index.ts';
+import type { AgentAlarmCode } from './conditions/agent-alarms.ts';
 
 /** An action for the agent to execute. Every action is idempotent, and safe to interrupt at any point. */
 export type AgentAction =
@@ -145,7 +146,7 @@ export type AgentAction =
   /** Set synchronized_standby_slots on a primary whose commits wait for no standby. */
   | { readonly kind: 'set-standby-slots'; readonly slots: readonly string[] }
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
-  | { readonly kind: 'alarm'; readonly code: string }
+  | { readonly kind: 'alarm'; readonly code: AgentAlarmCode }
   | { readonly kind: 'leave' };
 
 /**

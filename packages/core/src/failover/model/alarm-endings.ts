@@ -2,7 +2,8 @@
 // begin, another alarm may take its place, or its check may no longer run. Only `cleared` is good news.
 
 import { type ClusterState, describeCompletedChange, findLastPrimaryChange } from '../../cluster/index.ts';
-import { type AlarmCode, type AlarmDetails, formatAlarmProblem, formatAlarmResolution } from './alarms.ts';
+import { AGENT_ALARMS, type AgentAlarmCode } from './conditions/agent-alarms.ts';
+import { type Alarm, type AlarmDetails, fillPlaceholders } from './conditions/condition.ts';
 import type { AgentView } from './view.ts';
 import { getMemberReport, isDiskFull, isElectionInProgress, isMemberLive } from './view-queries.ts';
 
@@ -15,31 +16,12 @@ export type AlarmEnding =
   /** The alarm was about the primary or the standby leader. `outcome` says in sentences who has that role now. */
   | { readonly kind: 'obsolete'; readonly outcome: string };
 
-/** The alarms about the primary or the standby leader. All others are about the member that raises them. */
-const LEADER_ALARMS: ReadonlySet<AlarmCode> = new Set([
-  'primary-away',
-  'election-waits',
-  'needs-accept-data-loss',
-  'election-needs-members',
-  'only-nofailover-holds-data',
-  'primary-failing',
-  'primary-disk-full',
-  'primary-cannot-start',
-  'primary-data-missing',
-  'writes-blocked',
-  'source-unreachable',
-  'source-unfit',
-  'source-silent',
-  'source-diverged',
-  'standby-leader-missing',
-]);
-
 /**
  * Returns how an alarm has ended that `decideNextActions` no longer returns. `raisedIn` is the state in which it was
  * last returned. Returns null while the outcome is open: during a failover, and until the server in question works.
  */
 export function findAlarmEnding(
-  code: AlarmCode,
+  code: AgentAlarmCode,
   raisedIn: Pick<ClusterState, 'rule' | 'standby'>,
   view: AgentView,
   nowMs: number,
@@ -48,7 +30,7 @@ export function findAlarmEnding(
   const { rule } = state;
   if (state.paused !== null) return { kind: 'unchecked', because: 'the cluster is paused' };
   if (rule === null || isElectionInProgress(state)) return null;
-  const isAboutLeader = LEADER_ALARMS.has(code);
+  const isAboutLeader = AGENT_ALARMS[code].subject === 'leader';
   if (isAboutLeader && !state.standby && !rule.established) return null;
   if (isAboutLeader && (rule.term !== raisedIn.rule?.term || !state.standby !== !raisedIn.standby)) {
     if (state.standby)
@@ -67,11 +49,11 @@ export function findAlarmEnding(
 }
 
 /** Returns the message for the end of an alarm. */
-export function formatAlarmEnding(code: AlarmCode, details: AlarmDetails, ending: AlarmEnding): string {
-  const problem = `"${formatAlarmProblem(code, details)}"`;
+export function formatAlarmEnding(alarm: Alarm, details: AlarmDetails, ending: AlarmEnding): string {
+  const problem = `"${fillPlaceholders(alarm.problem, details)}"`;
   switch (ending.kind) {
     case 'cleared':
-      return formatAlarmResolution(code, details);
+      return fillPlaceholders(alarm.cleared, details);
     case 'superseded':
       return `The trouble is not over: a new alarm takes the place of an earlier one. New: "${ending.by}" Earlier: ${problem}`;
     case 'unchecked':

@@ -16,7 +16,8 @@ import { canReplacePrimaryWithDataLoss } from '../election/election.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
-import { type AlarmCode, createAlarmDecision } from '../model/alarms.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
+import type { AgentAlarmCode } from '../model/conditions/agent-alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canReplacePrimary,
@@ -262,7 +263,7 @@ function decideElectionOrAlarm(
   nowMs: number,
   noticedMs: number,
   cause: string,
-  code: AlarmCode,
+  code: AgentAlarmCode,
 ): readonly AgentDecision[] {
   return canReplacePrimary(view, rule, nowMs)
     ? [decideToStartElection(view, 'primary-failing', noticedMs, cause)]

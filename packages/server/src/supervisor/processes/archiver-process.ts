@@ -12,9 +12,10 @@ import {
 } from '@understudy/archive';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { Store, UnsavedEvent } from '@understudy/core/cluster';
-import { formatAlarm } from '@understudy/core/failover';
+import { CONDITIONS, formatAlarm } from '@understudy/core/failover';
 import { type IpcLink, openChannel } from '@understudy/store';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
+import { createUnsavedEvent } from './member-process.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 /** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */
@@ -104,14 +105,7 @@ export class ArchiverProcess {
     const why = `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
     const alarm = 'archive-failing';
     if (this.#status?.alarm !== alarm)
-      onEvent({
-        atMs: Date.now(),
-        kind: alarm,
-        member: null,
-        term: null,
-        message: formatAlarm(alarm, { why }),
-        inputs: {},
-      });
+      onEvent(createUnsavedEvent(alarm, null, formatAlarm(CONDITIONS[alarm], { why })));
     this.#status = {
       to: archiver.location.replace(/\?.*/s, ''),
       ...UNKNOWN_CONTENTS,

@@ -6,7 +6,7 @@ import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import { type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
-import { formatAlarm, formatAlarmEnding } from '@understudy/core/failover';
+import { CONDITIONS, formatAlarm, formatAlarmEnding } from '@understudy/core/failover';
 import {
   type Address,
   describeFullRouter,
@@ -153,7 +153,9 @@ export class ProxyProcess {
       (tls && describeExpiry(tls, Date.now())) ??
       (serverTls && 'cert' in serverTls ? describeExpiry(serverTls, Date.now()) : null);
     if (why !== null && why !== this.#expiringCertificate)
-      this.#options.onEvent(createUnsavedEvent('router-warning', null, formatAlarm('certificate-expires', { why })));
+      this.#options.onEvent(
+        createUnsavedEvent('router-warning', null, formatAlarm(CONDITIONS['certificate-expires'], { why })),
+      );
     this.#expiringCertificate = why;
   }
 
@@ -278,8 +280,8 @@ export class ProxyProcess {
     const code = 'router-full';
     const details = describeFullRouter(shown, this.#proxyOptions.name ?? '');
     const event = this.#full
-      ? createUnsavedEvent('alarm', null, formatAlarm(code, details))
-      : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(code, details, { kind: 'cleared' }));
+      ? createUnsavedEvent('alarm', null, formatAlarm(CONDITIONS[code], details))
+      : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(CONDITIONS[code], details, { kind: 'cleared' }));
     this.#options.onEvent({ ...event, inputs: { code } });
   }
 
