@@ -202,6 +202,13 @@ describe('with a remote cluster', () => {
     cluster.document = status();
   });
 
+  it('status names no etcd when the check of resources fails on one machine', async () => {
+    vi.spyOn(cluster, 'resourceUsage').mockRejectedValueOnce(new Error('timed out'));
+    const { out } = await withToken('status');
+    expect(out).toContain('Some warnings may be missing');
+    expect(out).not.toContain('etcd');
+  });
+
   it('prints the URL only with the token', async () => {
     expect(JSON.parse((await withToken('url', '--json')).out)).toEqual({
       url: 'postgres://postgres:secret@127.0.0.1:5432/postgres?role=router',

@@ -76,7 +76,7 @@ function render(status: AnyStatus, { terminal, invocation }: CommandContext): st
     zoneOffsetMinutes: new Date().getTimezoneOffset(),
   });
   const note = status.isUsageUnknown
-    ? 'Some warnings may be missing: the check of disks, connections and etcd did not finish, as when a server is down.\n'
+    ? 'Some warnings may be missing: the check of disks and connections did not finish in time.\n'
     : '';
   return rewriteCommandHints(invocation, text) + note;
 }
