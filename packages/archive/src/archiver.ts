@@ -4,7 +4,15 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
-import { backoffMs, type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
+import {
+  backoffMs,
+  type EventKind,
+  formatLsn,
+  type Lsn,
+  lagBytes,
+  type MemberId,
+  PostgresError,
+} from '@understudy/core/cluster';
 import { ARCHIVE_ALARMS, ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
@@ -110,6 +118,8 @@ export class Archiver {
   updateTopology(topology: ArchiverTopology): void {
     const previousPrimary = this.#topology.primary;
     this.#topology = topology;
+    // A connection may have been refused before the start was reported.
+    if (this.#failure && !this.#failure.alarm && this.#isCausedByStart(this.#failure.error)) this.#failure = null;
     if (previousPrimary?.id !== topology.primary?.id || previousPrimary?.port !== topology.primary?.port)
       this.#attemptController.abort();
   }
@@ -123,7 +133,8 @@ export class Archiver {
 
   /** Sends the status, and raises the alarm that is due, while the loops wait for slow or stalled storage. */
   #reportWhileWaiting(): void {
-    this.#stalledMs = this.#localPrimary === null ? 0 : this.#stalledMs + HEARTBEAT_INTERVAL_MS;
+    const expectsWal = this.#localPrimary !== null && !this.#topology.isPrimaryStarting;
+    this.#stalledMs = expectsWal ? this.#stalledMs + HEARTBEAT_INTERVAL_MS : 0;
     if (this.#stalledMs < STALLED_AFTER_MS) this.#sendStatus();
     else
       this.#recordFailure(
@@ -140,12 +151,17 @@ export class Archiver {
         if (this.#localPrimary) await this.#archiveFromPrimary(this.#localPrimary, signal);
         else await this.#checkWriter();
       } catch (error) {
-        if (!signal.aborted) this.#recordFailure(error as Error);
+        if (!signal.aborted && !this.#isCausedByStart(error)) this.#recordFailure(error as Error);
       }
       if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted) retries = 0;
       const maxBackoffMs = this.#isStorageUnreachable ? OUTAGE_RETRY_MS : MAX_BACKOFF_MS;
       await sleep(backoffMs(retries, MIN_BACKOFF_MS, maxBackoffMs), signal);
     }
+  }
+
+  /** A server that is starting refuses connections. That says nothing about the archive. */
+  #isCausedByStart(error: unknown): boolean {
+    return this.#topology.isPrimaryStarting === true && error instanceof PostgresError;
   }
 
   get #isStorageUnreachable(): boolean {
@@ -308,13 +324,14 @@ export class Archiver {
       const archive = await Archive.openIfExists(this.#storage);
       const position = (await archive?.readPosition()) ?? null;
       const hasChanged = !isDeepStrictEqual(position, this.#position);
-      if (hasChanged || this.#topology.primary === null) this.#unchangedSinceMs = performance.now();
+      const { primary, isPrimaryStarting } = this.#topology;
+      if (hasChanged || primary === null || isPrimaryStarting) this.#unchangedSinceMs = performance.now();
       this.#position = position;
       if (archive) await this.#backupScheduler.refresh(archive);
       if (performance.now() - this.#unchangedSinceMs >= MAX_UNCHANGED_MS)
         throw new ArchiveError('archive-unreachable', "the primary's machine archives nothing; its status says why");
       // Without a primary, nothing shows that the cause of a failure is gone.
-      if (this.#topology.primary !== null) this.#recordSuccess();
+      if (primary !== null && !isPrimaryStarting) this.#recordSuccess();
       this.#sendStatus();
     } catch (error) {
       this.#recordFailure(error as Error);

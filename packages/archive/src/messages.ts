@@ -50,6 +50,8 @@ export interface ArchiverOptions {
 export interface ArchiverTopology {
   /** Null while there is no primary. */
   readonly primary: ClusterServerAddress | null;
+  /** True while the primary is starting, and so has no WAL to offer. */
+  readonly isPrimaryStarting?: boolean;
   readonly replicas: readonly ClusterServerAddress[];
   /**
    * The cluster state from etcd. The archiver saves a copy beside the backups; the state contains no secrets. Absent in

@@ -7,10 +7,31 @@ import { CREDENTIALS, type Sandbox, type TestMember } from '../../../../test/sup
 import { until } from '../../../../test/support/wait.ts';
 import { Archive } from '../../src/archive.ts';
 import { Archiver } from '../../src/archiver.ts';
+import type { ArchiverOptions } from '../../src/messages.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../../src/point-in-time-recovery.ts';
 import type { ArchiveStorage } from '../../src/storage/storage.ts';
 
 const DAY_MS = 86_400_000;
+
+export function buildArchiverOptions(directory: string, storage: ArchiveStorage): ArchiverOptions {
+  return {
+    location: storage.displayName,
+    archiveId: 'a',
+    isNewArchive: true,
+    sequenceFile: null,
+    clusterName: 'main',
+    credentials: CREDENTIALS,
+    tls: null,
+    backupIntervalMs: DAY_MS,
+    retentionMs: DAY_MS,
+    verifyIntervalMs: Number.POSITIVE_INFINITY,
+    verifyOptions: {
+      directory: join(directory, 'proof'),
+      provider: { kind: 'embedded' },
+      binaryCopyDirectory: '/var/lib/understudy/bin',
+    },
+  };
+}
 
 /** The archiver of a cluster on several machines, which has only the WAL to tell whose past an archive is. */
 export class TestArchiver {
@@ -21,23 +42,7 @@ export class TestArchiver {
   readonly #archiver: Archiver;
 
   constructor(sandbox: Sandbox, storage: ArchiveStorage, { id, spec }: TestMember, isLocal = true) {
-    const options = {
-      location: storage.displayName,
-      archiveId: 'a',
-      isNewArchive: true,
-      sequenceFile: null,
-      clusterName: 'main',
-      credentials: CREDENTIALS,
-      tls: null,
-      backupIntervalMs: DAY_MS,
-      retentionMs: DAY_MS,
-      verifyIntervalMs: Number.POSITIVE_INFINITY,
-      verifyOptions: {
-        directory: join(sandbox.directory, 'proof'),
-        provider: { kind: 'embedded' },
-        binaryCopyDirectory: '/var/lib/understudy/bin',
-      },
-    } as const;
+    const options = buildArchiverOptions(sandbox.directory, storage);
     const primary = { id, host: '127.0.0.1', port: spec.settings.port, isLocal };
     this.#archiver = new Archiver(options, storage, { primary, replicas: [] }, message => {
       if (message.kind === 'event') this.events.push(message.event);

@@ -130,6 +130,7 @@ export function selectServersToArchiveFrom(
     isLocal: localMember === null || id === localMember,
   });
   const primary = rule?.established ? members[rule.primary] : undefined;
+  const report = primary && reports.get(primary.id);
   const isUsableReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
     const { server, isDamaged } = reports.get(id) ?? {};
     return (
@@ -142,6 +143,7 @@ export function selectServersToArchiveFrom(
   };
   return {
     primary: primary ? toServer(primary) : null,
+    isPrimaryStarting: primary !== undefined && (!report || report.server.kind === 'starting'),
     replicas: Object.values(members).filter(isUsableReplica).map(toServer),
   };
 }
