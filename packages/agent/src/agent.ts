@@ -28,6 +28,7 @@ import {
   type AgentView,
   computePeerProbeTimings,
   decideNextActions,
+  fillPlaceholders,
   formatAlarm,
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
@@ -145,6 +146,7 @@ export class Agent {
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #syncedAtMs = 0;
+  #isDataUnreadable = false;
   #lastObserveError: Error | null = null;
   /** True while the log of a failed start is read. The next start depends on what it says. */
   #isExplainingFailedStart = false;
@@ -429,13 +431,18 @@ export class Agent {
    */
   #recordObserveResult(error: Error | null): void {
     const failure = error && explainDeniedAccess(error, this.#options.directory);
+    const { member } = this.#options;
+    const code = 'data-unreadable';
+    if (failure === null && this.#isDataUnreadable) {
+      this.#isDataUnreadable = false;
+      this.#emit('alarm-cleared', fillPlaceholders(AGENT_ALARMS[code].cleared, { member }), { code });
+    }
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
-      const { member } = this.#options;
-      const code = 'data-unreadable';
       // The agent can publish no report without the control file, so the event itself carries the alarm.
-      if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt')
+      if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt') {
+        this.#isDataUnreadable = true;
         this.#emit('alarm', formatAlarm(AGENT_ALARMS[code], { member, why: failure.message }), { code });
-      else
+      } else
         this.#emit(
           'action-failed',
           `PostgreSQL on ${member} could not be checked: ${failure.message.replace(/\.$/, '')}.`,

@@ -46,16 +46,20 @@ export class TransitionEventEmitter {
   }
 
   /**
-   * Emits an event when the server's disk starts to fail, when the server stops responding, or when it has finished
-   * starting. This method ignores all other changes of the server's state. `hasResponded` is true once PostgreSQL has
-   * answered the agent's status query.
+   * Emits an event when the server's disk starts to fail or the server stops responding, when that ends, and when the
+   * server has finished starting. `hasResponded` is true once PostgreSQL has answered the agent's status query.
    */
   updateServerState(server: ServerReport, hasResponded: boolean): void {
     const previousKind = this.#serverKind;
     this.#serverKind = server.kind;
     const member = this.#member;
     if (server.kind === 'starting' || server.kind === 'stopped') this.#wasDown = true;
-    if (this.#wasDown && hasResponded && (server.kind === 'primary' || server.kind === 'replica')) {
+    const isRunning = server.kind === 'primary' || server.kind === 'replica';
+    if (isRunning && !this.#wasDown && (previousKind === 'unresponsive' || previousKind === 'failing')) {
+      const news = previousKind === 'failing' ? 'can write to its disk' : 'answers';
+      this.#emit('server-recovered', `PostgreSQL on ${member} ${news} again.`);
+    }
+    if (this.#wasDown && hasResponded && isRunning) {
       this.#wasDown = false;
       this.#emit(
         'server-started',
@@ -75,12 +79,13 @@ export class TransitionEventEmitter {
       });
   }
 
-  /** Emits an event when the disk becomes full. Returns true if the disk was full and now has free space again. */
+  /** Emits an event when the disk becomes full or has free space again. Returns true in the latter case. */
   updateDiskSpace(hasDiskSpace: boolean): boolean {
     const hasChanged = hasDiskSpace !== this.#hasDiskSpace;
     this.#hasDiskSpace = hasDiskSpace;
     if (hasChanged && !hasDiskSpace)
       this.#emit('server-failing', `The disk of ${this.#member} is full.`, { fault: 'disk-full' });
+    if (hasChanged && hasDiskSpace) this.#emit('server-recovered', `The disk of ${this.#member} has free space again.`);
     return hasChanged && hasDiskSpace;
   }
 

@@ -1,7 +1,7 @@
 import type { ClusterState, ServerReport } from '@understudy/core/cluster';
 import type { AgentAlarmCode } from '@understudy/core/failover';
 import { expect, test } from 'vitest';
-import { buildView, healthyReports, NOW_MS } from '../../core/test/failover/view-builder.ts';
+import { buildView, healthyReports, NOW_MS, replica } from '../../core/test/failover/view-builder.ts';
 import { TransitionEventEmitter } from '../src/transition-events.ts';
 
 const STOPPED = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;
@@ -43,4 +43,22 @@ test('an alarm about failed starts gives their cause, and lasts through the next
   expect(messagesOf(failed, { server: { kind: 'starting' } }, failed)).toEqual([
     expect.stringMatching(/^PostgreSQL on the primary n2 fails to start.* Cause: FATAL: no\./),
   ]);
+});
+
+const UNRESPONSIVE = { kind: 'unresponsive', was: 'replica', forMs: 5000 } as const;
+const FAILING = { kind: 'failing', was: 'replica', fault: 'fsync', forMs: 5000 } as const;
+
+test.each<[readonly (ServerReport | boolean)[], string]>([
+  [[UNRESPONSIVE, replica(), replica()], 'server-unresponsive server-recovered'],
+  [[FAILING, replica(), replica()], 'server-failing server-recovered'],
+  [[FAILING, UNRESPONSIVE, replica()], 'server-failing server-unresponsive server-recovered'],
+  [[UNRESPONSIVE, STOPPED, replica(), replica()], 'server-unresponsive server-started'],
+  [[true, false, false, true, true], 'server-failing server-recovered'],
+])('a fault of the server or its disk has one event for its end (%#)', (observations, expected) => {
+  const kinds: string[] = [];
+  const emitter = new TransitionEventEmitter('n2', kind => kinds.push(kind));
+  for (const serverOrHasSpace of observations)
+    if (typeof serverOrHasSpace === 'boolean') emitter.updateDiskSpace(serverOrHasSpace);
+    else emitter.updateServerState(serverOrHasSpace, true);
+  expect(kinds.join(' ')).toBe(expected);
 });

@@ -1,6 +1,6 @@
-// A replica whose control file cannot be read is rebuilt on request.
+// A replica with a damaged file raises an alarm, which ends after a repair. It is rebuilt on request.
 
-import { readlinkSync, renameSync, rmSync, symlinkSync } from 'node:fs';
+import { linkSync, readlinkSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fenceServer } from '@understudy/postgres/instance';
 import { expect, it, onTestFinished } from 'vitest';
@@ -28,4 +28,30 @@ it('`replica rebuild` copies a broken replica again onto its WAL disk, and never
   expectSuccess(await cluster.command('replica', 'rebuild', 'n2', '--yes'));
   await until('a healthy cluster', async () => (await cluster.status()).verdict === 'healthy');
   expect(readlinkSync(link)).toBe(walDisk);
+});
+
+it('the alarm about an unreadable control file ends when the file is back', async () => {
+  const cluster = await TestCluster.start({ replicas: 1 });
+  onTestFinished(() => cluster.destroy());
+  const path = join(cluster.memberDirectory('n2'), 'data', 'global', 'pg_control');
+  linkSync(path, `${path}.kept`);
+  await breakControlFile(cluster, 'n2');
+  renameSync(`${path}.kept`, path);
+  await cluster.waitUntilHealthy();
+  expect((await cluster.command('events')).stdout).toContain('The control file of n2 can be read again.');
+});
+
+it('the alarm about an agent that cannot start ends when one has started', async () => {
+  const cluster = await TestCluster.start({ replicas: 1 });
+  onTestFinished(() => cluster.destroy());
+  const path = join(cluster.memberDirectory('n2'), 'promise.json');
+  const { members, term } = await cluster.status();
+  const readEvents = async (): Promise<string> => (await cluster.command('events')).stdout;
+  writeFileSync(path, 'damaged');
+  process.kill(members.find(({ id }) => id === 'n2')!.agentPid!, 'SIGKILL');
+  await until('the alarm', async () => (await readEvents()).includes('Understudy cannot manage PostgreSQL on n2'));
+  expect(await readEvents()).not.toContain('alarm-cleared');
+  writeFileSync(path, JSON.stringify({ term }));
+  await cluster.waitUntilHealthy();
+  expect(await readEvents()).toContain('Understudy manages PostgreSQL on n2 again.');
 });

@@ -152,6 +152,7 @@ describe('one command starts a cluster', () => {
     const { pid } = (await cluster.status()).router;
     process.kill(pid!, 'SIGKILL');
     await cluster.waitForStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
+    expect((await cluster.command('events')).stdout).toMatch(/The router exited.*router-recovered/s);
     const client = cluster.client();
     await client.connect();
     await client.end();

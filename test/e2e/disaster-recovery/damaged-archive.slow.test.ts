@@ -61,5 +61,7 @@ it.runIf(process.platform === 'linux')('a hung archiver is reported and replaced
     ({ archive }) => (archive?.newestAtMs ?? 0) > nowMs && !archive?.alarm,
     180_000,
   );
-  expect((await cluster.command('events', '--json')).stdout).toContain('the archiver does not respond');
+  expect((await cluster.command('events', '--json')).stdout).toMatch(
+    /the archiver does not respond.*archive-recovered/s,
+  );
 });

@@ -21,6 +21,7 @@ export const EVENT_KINDS = {
     'Sequences of a new primary may repeat the last values of the old one. The message names them and the cause.',
   'server-unresponsive': 'PostgreSQL is running, but does not answer new connections.',
   'server-failing': 'PostgreSQL answers, but its disk is full or cannot be written to.',
+  'server-recovered': 'PostgreSQL answers again, or its disk works again, without a restart.',
   'objects-restored':
     'Somebody had changed roles, a database, pg_hba.conf rules or settings that Understudy needs. They were restored.',
   'server-fenced': 'Understudy killed PostgreSQL with all its processes. The message says why.',
@@ -88,6 +89,7 @@ export const EVENT_KINDS = {
   'settings-changed': "The cluster's PostgreSQL settings were changed with `understudy config` or ALTER SYSTEM.",
   'settings-reloaded': 'The router applied changed settings or certificates without a restart.',
   'router-warning': 'The router noticed something that an operator should know.',
+  'router-recovered': 'The router, or one of its workers, accepts clients again after it had exited.',
   decision: 'Any other notice.',
 } as const;
 

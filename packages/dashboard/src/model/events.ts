@@ -37,6 +37,7 @@ const GROUP_BY_KIND: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
   'router-released': 'router',
   'work-interrupted': 'router',
   'router-warning': 'router',
+  'router-recovered': 'router',
   'cluster-created': 'operator',
   'cluster-resumed': 'operator',
   'cluster-stopping': 'operator',
@@ -80,6 +81,8 @@ const SEVERITY_BY_KIND: Partial<Record<EventKind, NoticeSeverity>> = {
   'router-held': 'warning',
   'router-warning': 'warning',
   'router-released': 'good',
+  'router-recovered': 'good',
+  'server-recovered': 'good',
   'primary-established': 'good',
   'cluster-stopping': 'warning',
 };

@@ -2,7 +2,7 @@
 // does this work, because it replaces the agents' programs and data. A restarted supervisor repeats the current step.
 
 import { join } from 'node:path';
-import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings, UnsavedEvent } from '@understudy/core/cluster';
+import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings } from '@understudy/core/cluster';
 import {
   answerRollbackCheck,
   clearUpgradeFailure,
@@ -58,6 +58,7 @@ import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
+import { createAlarmReporter } from './processes/alarm-reporter.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares, spawnSpares } from './processes/spawn-program.ts';
 
@@ -102,6 +103,7 @@ export class MajorUpgradeRunner {
   readonly #machine: UpgradeMachine;
   readonly #controls: UpgradeControls;
   readonly #steps = new SerialQueue();
+  readonly #reportAlarm = createAlarmReporter(event => this.#machine.events.append(event));
   readonly #held = new Set<MemberId>();
   #current: { readonly key: string; readonly ended: AbortController } | null = null;
   #checked: CheckedUpgrade | null = null;
@@ -202,20 +204,20 @@ export class MajorUpgradeRunner {
   }
 
   async #runUntilDone(step: Step): Promise<void> {
-    for (let reported = ''; !step.signal.aborted; await sleep(STEP_RETRY_MS, step.signal)) {
+    const { localMember } = this.#machine;
+    for (; !step.signal.aborted; await sleep(STEP_RETRY_MS, step.signal)) {
       try {
-        return await this.#run(step);
+        await this.#run(step);
+        break;
       } catch (error) {
         clearInterval(this.#heartbeat);
         const why = this.#describe(error);
         if (isCancellable(step.upgrade.step)) return await this.#update(step, state => failUpgradeStep(state, why));
-        const message = `The step "${step.upgrade.step}" of the major upgrade cannot finish. Cause: ${why}. What to do: Remove the cause; the step is retried automatically.`;
-        const event: UnsavedEvent = createUnsavedEvent('alarm', this.#machine.localMember, message);
-        if (why !== reported && !step.signal.aborted) this.#machine.events.append(event);
-        reported = why;
+        if (!step.signal.aborted) this.#reportAlarm('upgrade-stalled', localMember, { step: step.upgrade.step, why });
         if (step.upgrade.step !== 'roll-back') await this.#update(step, state => failUpgradeStep(state, why));
       }
     }
+    if (!this.#isStopped) this.#reportAlarm('upgrade-stalled', localMember, null);
   }
 
   #describe(error: unknown): string {

@@ -52,6 +52,7 @@ import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MajorUpgradeRunner, type UpgradeMachine } from './major-upgrade.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
+import { createAlarmReporter } from './processes/alarm-reporter.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
 import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
@@ -127,6 +128,7 @@ export class Supervisor {
   #stopping: Promise<void> | null = null;
   /** Why a child cannot be started again. */
   #obstacle: string | null = null;
+  readonly #reportAlarm = createAlarmReporter(event => this.#emit(event));
   readonly #upgrade: MajorUpgradeRunner;
   readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
   /** What is known about each path at which a restore may have left data. */
@@ -546,19 +548,14 @@ export class Supervisor {
   #completeRestore(id: MemberId, timeline: number): void {
     const swap = async (directory: string): Promise<void> => {
       await swapInMemberData(this.#options.account, directory, timeline);
+      this.#reportAlarm('restore-stalled', id, null);
       const { previous } = restorePaths(directory, timeline);
       this.#emit(
         createUnsavedEvent('cluster-restored', id, `${id} has the restored data. Its previous data is in ${previous}.`),
       );
     };
     this.#withMemberStopped(id, swap, SWAP_RETRY_MS).catch((error: Error) =>
-      this.#emit(
-        createUnsavedEvent(
-          'alarm',
-          id,
-          `The restore cannot finish, because ${id} cannot switch to the restored data directory. Cause: ${error.message}. Writes are not possible until it does. What to do: Remove the cause; the switch is retried automatically.`,
-        ),
-      ),
+      this.#reportAlarm('restore-stalled', id, { why: error.message }),
     );
   }
 

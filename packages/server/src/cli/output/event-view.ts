@@ -17,6 +17,8 @@ const SUCCESS_KINDS: ReadonlySet<EventKind> = new Set([
   'protection-regained',
   'clone-finished',
   'alarm-cleared',
+  'server-recovered',
+  'router-recovered',
 ]);
 
 /** Fits all common labels. */

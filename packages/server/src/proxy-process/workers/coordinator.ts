@@ -266,7 +266,8 @@ export class WorkerCoordinator {
     const restarts =
       performance.now() - startedAtMs > BACKOFF_RESET_MS ? 0 : (this.#recentRestartsByWorker.get(workerIndex) ?? 0);
     this.#recentRestartsByWorker.set(workerIndex, restarts + 1);
-    this.#warn(
+    this.#emit(
+      'router-warning',
       `Worker ${workerIndex + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`,
     );
     setTimeout(() => void this.#restart(workerIndex), backoffMs(restarts, MIN_RESTART_DELAY_MS, MAX_RESTART_DELAY_MS));
@@ -282,10 +283,10 @@ export class WorkerCoordinator {
     }
   }
 
-  #warn(message: string): void {
+  #emit(kind: 'router-warning' | 'router-recovered', message: string): void {
     this.#sendToSupervisor({
       kind: 'event',
-      event: { kind: 'router-warning', message, member: null, term: null, atMs: Date.now(), inputs: {} },
+      event: { kind, message, member: null, term: null, atMs: Date.now(), inputs: {} },
     });
   }
 
@@ -295,7 +296,10 @@ export class WorkerCoordinator {
     switch (incoming.kind) {
       case 'listening':
         worker.listening = true;
-        if (this.#hasReportedListening) this.#sendToSupervisor({ kind: 'obstacle', obstacle: null });
+        if (this.#hasReportedListening) {
+          this.#sendToSupervisor({ kind: 'obstacle', obstacle: null });
+          this.#emit('router-recovered', `Worker ${workerIndex + 1} of the router accepts clients again.`);
+        }
         worker.watchdog.onResponse(incoming.task);
         if (
           this.#hasReportedListening ||

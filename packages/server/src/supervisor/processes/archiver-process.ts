@@ -50,6 +50,8 @@ export class ArchiverProcess {
   #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
   #hasArchived = false;
+  /** True from the event of a failure until that of its end, which a restarted archiver would not send. */
+  #isFailureAnnounced = false;
   #missedHeartbeats = 0;
   readonly #watchdog = setInterval(() => this.#restartIfSilent(), HEARTBEAT_INTERVAL_MS).unref();
 
@@ -101,11 +103,11 @@ export class ArchiverProcess {
     this.#missedHeartbeats += 1;
     if (this.#missedHeartbeats < MAX_MISSED_HEARTBEATS) return;
     this.#missedHeartbeats = 0;
-    const { archiver, logDirectory, onEvent } = this.#options;
+    const { archiver, logDirectory } = this.#options;
     const why = `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
     const alarm = 'archive-failing';
     if (this.#status?.alarm !== alarm)
-      onEvent(createUnsavedEvent(alarm, null, formatAlarm(CONDITIONS[alarm], { why })));
+      this.#emit(createUnsavedEvent(alarm, null, formatAlarm(CONDITIONS[alarm], { why })));
     this.#status = {
       to: archiver.location.replace(/\?.*/s, ''),
       ...UNKNOWN_CONTENTS,
@@ -117,6 +119,12 @@ export class ArchiverProcess {
     this.#child.kill();
   }
 
+  #emit(event: UnsavedEvent): void {
+    if (event.kind === 'archive-failing' || event.kind === 'archive-refused') this.#isFailureAnnounced = true;
+    if (event.kind === 'archive-recovered') this.#isFailureAnnounced = false;
+    this.#options.onEvent(event);
+  }
+
   #onStart(link: IpcLink): void {
     const control = openChannel(link, 'control');
     // The archive no longer counts as new if an earlier archiver process has already archived something.
@@ -125,12 +133,14 @@ export class ArchiverProcess {
     control.onMessage(message => {
       const received = message as MessageFromArchiver;
       if (received.kind === 'event') {
-        this.#options.onEvent(received.event);
+        this.#emit(received.event);
         return;
       }
       if (control !== this.#controlChannel) return;
       this.#missedHeartbeats = 0;
-      const { alarm, newestAtMs } = received.status;
+      const { alarm, newestAtMs, state, to } = received.status;
+      if (this.#isFailureAnnounced && state === 'archiving')
+        this.#emit(createUnsavedEvent('archive-recovered', null, `WAL is archived to ${to} again.`));
       this.#hasArchived ||= newestAtMs !== null;
       // A restart of the archiver does not end an alarm. Only success does.
       if (!this.#status?.alarm || alarm || newestAtMs !== null) this.#status = received.status;

@@ -6,6 +6,7 @@ import type { AgentOptions, MessageFromAgent, MessageToAgent } from '@understudy
 import { openMachineFiles, serveMachineFiles } from '@understudy/agent';
 import type { MemberReport, MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import { type IpcLink, openChannel, serveStore } from '@understudy/store';
+import { type AlarmReporter, createAlarmReporter } from './alarm-reporter.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {
@@ -27,6 +28,7 @@ export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'on
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
+  readonly #reportAlarm: AlarmReporter;
   #controlChannel: IpcLink | null = null;
   #agentOptions: AgentOptions;
 
@@ -34,6 +36,7 @@ export class MemberProcess {
     this.#options = options;
     this.#agentOptions = options.agent;
     const { spec, onEvent, onAgentExit } = options;
+    this.#reportAlarm = createAlarmReporter(onEvent);
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
       programPath: 'agent/main',
@@ -101,6 +104,7 @@ export class MemberProcess {
     const { spec, store, onEvent } = this.#options;
     const control = openChannel(link, 'control');
     this.#controlChannel = control;
+    let hasFailed = false;
     control.onMessage(message => {
       const received = message as MessageFromAgent;
       switch (received.kind) {
@@ -111,13 +115,8 @@ export class MemberProcess {
           this.#child.extendStopTimeout();
           return;
         case 'failed':
-          onEvent(
-            createUnsavedEvent(
-              'alarm',
-              spec.id,
-              `Understudy cannot manage PostgreSQL on ${spec.id}. Cause: ${received.message.replace(/\.$/, '')}. A server that is running keeps serving writes and reads, but is neither restarted nor promoted. What to do: Remove the cause; Understudy keeps trying.`,
-            ),
-          );
+          hasFailed = true;
+          this.#reportAlarm('agent-failing', spec.id, { why: received.message });
           return;
         // These messages need no handling. To detect that a member was removed, the parent watches the cluster state
         // instead.
@@ -128,7 +127,12 @@ export class MemberProcess {
           received satisfies never;
       }
     });
-    serveStore(store, openChannel(link, 'store'), { id: spec.id, onReport: this.#options.onReport });
+    const onReport = (report: MemberReport): void => {
+      // An agent that has failed can still send a report before it exits.
+      if (!hasFailed) this.#reportAlarm('agent-failing', spec.id, null);
+      this.#options.onReport(report);
+    };
+    serveStore(store, openChannel(link, 'store'), { id: spec.id, onReport });
     serveMachineFiles(openMachineFiles(this.#agentOptions), openChannel(link, 'files'));
     control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
     onEvent(createUnsavedEvent('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));

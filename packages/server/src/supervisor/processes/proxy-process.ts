@@ -6,7 +6,6 @@ import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import { type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
-import { CONDITIONS, formatAlarm, formatAlarmEnding } from '@understudy/core/failover';
 import {
   type Address,
   describeFullRouter,
@@ -24,6 +23,7 @@ import { type IpcLink, notifyListeners, openChannel, serveStore } from '@underst
 import type { RouterStatus } from '../../api/types.ts';
 import { type MessageFromProxy, type MessageToProxy, type StoreTopologyConfig } from '../../proxy-process/messages.ts';
 import { Watchdog } from '../../proxy-process/watchdog.ts';
+import { createAlarmReporter } from './alarm-reporter.ts';
 import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
@@ -76,7 +76,9 @@ export class ProxyProcess {
   #stats: Omit<ProxyStats, 'full'> | null = null;
   #full: FullRouter | undefined;
   #isListening = false;
+  #hasExited = false;
   #failedStarts = 0;
+  readonly #reportAlarm = createAlarmReporter(event => this.#options.onEvent(event));
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
   #expiringCertificate: string | null = null;
@@ -105,6 +107,7 @@ export class ProxyProcess {
         this.#failedStarts = this.#isListening ? 0 : this.#failedStarts + 1;
         if (this.#failedStarts >= MAX_FAILED_STARTS)
           options.onObstacle(`The router cannot be started again: it keeps ending before it listens (${cause})`);
+        this.#hasExited = true;
         this.#stats = null;
         this.#isListening = false;
         this.#hasUnresponsiveWorker = false;
@@ -152,10 +155,7 @@ export class ProxyProcess {
     const why =
       (tls && describeExpiry(tls, Date.now())) ??
       (serverTls && 'cert' in serverTls ? describeExpiry(serverTls, Date.now()) : null);
-    if (why !== null && why !== this.#expiringCertificate)
-      this.#options.onEvent(
-        createUnsavedEvent('router-warning', null, formatAlarm(CONDITIONS['certificate-expires'], { why })),
-      );
+    this.#reportAlarm('certificate-expires', null, why === null ? null : { why, member: 'the router' });
     this.#expiringCertificate = why;
   }
 
@@ -275,20 +275,20 @@ export class ProxyProcess {
     const [previous, largest] = [this.#full, full && findLargestGroup(full.groups)];
     this.#stats = stats;
     this.#full = full && largest && { maxClients: full.maxClients, largest };
-    const shown = this.#full ?? previous;
-    if (!shown || (previous && this.#full)) return;
-    const code = 'router-full';
-    const details = describeFullRouter(shown, this.#proxyOptions.name ?? '');
-    const event = this.#full
-      ? createUnsavedEvent('alarm', null, formatAlarm(CONDITIONS[code], details))
-      : createUnsavedEvent('alarm-cleared', null, formatAlarmEnding(CONDITIONS[code], details, { kind: 'cleared' }));
-    this.#options.onEvent({ ...event, inputs: { code } });
+    // The cause has the number of clients, and each change of it would be another event.
+    if (previous && this.#full) return;
+    this.#reportAlarm(
+      'router-full',
+      null,
+      this.#full ? describeFullRouter(this.#full, this.#proxyOptions.name ?? '') : null,
+    );
   }
 
   #onMessage(message: MessageFromProxy): void {
     const { onEvent, onDrained } = this.#options;
     switch (message.kind) {
       case 'listening':
+        if (this.#hasExited) onEvent(createUnsavedEvent('router-recovered', null, 'The router accepts clients again.'));
         this.#isListening = true;
         this.#watchdog?.onResponse(message.task);
         this.#listeningResolvers?.resolve();

@@ -144,6 +144,7 @@ describe('the coordinator of several workers', () => {
     await supervisor.clientOf(1);
     await supervisor.clientOf(0);
     await sendCommand(spared, 'still there');
+    await supervisor.waitForWarning('Worker 1 of the router accepts clients again');
   });
 
   it('a hung worker is reported, ended and restarted', async () => {

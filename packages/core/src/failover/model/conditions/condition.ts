@@ -50,6 +50,7 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   members: 'several servers',
   leader: 'one server',
   router: 'The router',
+  step: 'in progress',
   filter: '--idle-for 5min',
 };
 

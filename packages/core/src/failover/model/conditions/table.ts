@@ -40,8 +40,26 @@ const STORE_ALARMS = {
   },
 } as const;
 
-/** The alarms about the routers and the other parts that no agent watches. */
+/** The alarms about the parts and operations that no agent watches. */
 const SUPERVISOR_ALARMS = {
+  'agent-failing': {
+    problem: 'Understudy cannot manage PostgreSQL on {member}.',
+    effect: 'A server that is running keeps serving writes and reads, but is neither restarted nor promoted.',
+    remedy: 'Remove the cause; Understudy keeps trying.',
+    cleared: 'Understudy manages PostgreSQL on {member} again.',
+  },
+  'restore-stalled': {
+    problem: 'The restore cannot finish, because {member} cannot switch to the restored data directory.',
+    effect: 'Writes are not possible until it does, and it serves no reads.',
+    remedy: 'Remove the cause; the switch is retried automatically.',
+    cleared: '{member} has switched to the restored data directory.',
+  },
+  'upgrade-stalled': {
+    problem: 'The step "{step}" of the major upgrade cannot finish.',
+    effect: 'Writes and reads may have to wait for it.',
+    remedy: 'Remove the cause; the step is retried automatically.',
+    cleared: 'The major upgrade no longer waits for the step "{step}".',
+  },
   'connections-exhausted': {
     problem: 'Clients wait in vain for a connection from the router to {member}.',
     effect: 'Their reads and writes fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
