@@ -23,8 +23,6 @@ import {
   type Settings,
 } from '@understudy/core/cluster';
 import {
-  type AlarmCode,
-  type AlarmDetails,
   assessLogicalSlots,
   describeProtectionGap,
   fillPlaceholders,
@@ -41,9 +39,9 @@ import {
   shouldBeSyncStandby,
   toMajorVersion,
 } from '@understudy/core/failover';
-import { describeFullRouter, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
-import type { EtcdProblem } from '@understudy/store/etcd';
+import { findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
+import { listOtherAlarms, listStorageAlarms } from './alarms.ts';
 import { describeSilentPrimary } from './silent-primary.ts';
 import { buildStandbyStatus, computeStandbyHealth, findSourceLsnForLag } from './standby-status.ts';
 import {
@@ -85,14 +83,8 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const exceptions = inputs.reports.get(state.rule?.primary ?? '')?.report.unsafeCommitDefaults;
   const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt, exceptions };
   const verdict = computeClusterHealth(inputs, facts);
-  const otherAlarms = [
-    ...unreadableKeyAlarms(inputs),
-    ...partAlarms(inputs, members),
-    ...routerAlarms(inputs),
-    ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
-  ];
-  otherAlarms.push(...unusedReplicaAlarms(inputs, members, otherAlarms));
-  const alarms = [...storeAlarms(inputs), ...archiveAlarms(inputs), ...otherAlarms];
+  const otherAlarms = listOtherAlarms(inputs, members);
+  const alarms = [...listStorageAlarms(inputs), ...otherAlarms];
   const { outages = [] } = inputs.router;
   const ready = verdict === 'healthy' && outages.length === 0;
   // The summary names these alarms only if nothing else in it explains why the cluster is degraded.
@@ -211,104 +203,6 @@ function buildPrimarySince(
   const hasRunBefore = !isRecordedEarly || previousStartedAtMs > change.atMs || change.atMs < managedSinceMs;
   const isRestarted = startedAtMs !== null && startedAtMs > change.atMs && hasRunBefore;
   return { primarySince: { ...change, restartedAtMs: isRestarted ? startedAtMs : null } };
-}
-
-interface Alarm {
-  readonly member: MemberId;
-  readonly code: string;
-  readonly details?: AlarmDetails | undefined;
-}
-
-function unreadableDataAlarms(inputs: StatusInputs, { id, state }: MemberStatus): readonly Alarm[] {
-  const code: AlarmCode = 'data-unreadable';
-  return state === 'unreachable' && inputs.unreadableMembers?.includes(id) ? [{ member: id, code }] : [];
-}
-
-function memberAlarms({ reports }: StatusInputs, member: MemberId): readonly Alarm[] {
-  const { alarms = [], alarmDetails, findings = [] } = reports.get(member)?.report ?? {};
-  return [
-    ...alarms.map(code => ({ member, code, details: alarmDetails?.[code] })),
-    ...findings.map(({ code, words }) => ({ member, code, details: { why: words } })),
-  ];
-}
-
-const STORE_ALARMS: Readonly<Record<Exclude<EtcdProblem, 'unreadable'>, AlarmCode>> = {
-  unreachable: 'store-unheard',
-  'no-quorum': 'store-unheard',
-  'no-space': 'store-full',
-  'rolled-back': 'store-rolled-back',
-};
-
-function storeAlarms(inputs: StatusInputs): readonly Alarm[] {
-  const { storeContact } = inputs;
-  return storeContact && storeContact.problem !== 'unreadable' && hasLostStoreContact(inputs)
-    ? [{ member: storeContact.member, code: STORE_ALARMS[storeContact.problem] }]
-    : [];
-}
-
-function unreadableKeyAlarms({ storeContact }: StatusInputs): readonly Alarm[] {
-  if (!storeContact?.unreadableKeys?.length) return [];
-  const why = storeContact.unreadableKeys.map(([key, cause]) => `${key} (${cause})`).join(', ');
-  return [{ member: storeContact.member, code: 'store-unreadable' satisfies AlarmCode, details: { why } }];
-}
-
-function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {
-  const member = state.rule?.primary;
-  return archive?.alarm && member ? [{ member, code: archive.alarm, details: { why: archive.why } }] : [];
-}
-
-/** Names the proxies, links and etcd nodes that have failed. Without etcd, a member knows nothing about them. */
-function partAlarms(inputs: StatusInputs, members: readonly MemberStatus[]): readonly Alarm[] {
-  if (hasLostStoreContact(inputs)) return [];
-  const { routers = [['', inputs.router]], lacksProxy, missingProxies = [], failedEtcdNodes = [] } = inputs.parts ?? {};
-  const alarm = (code: AlarmCode, member: string, details?: AlarmDetails): Alarm => ({ code, member, details });
-  const brokenLinks = routers.flatMap(([name, { traffic }]) =>
-    Object.entries(traffic?.unreachableServers ?? {})
-      .filter(([server]) => members.some(({ id, state }) => id === server && state === 'running'))
-      .map(([server, why]) => alarm('router-cut-off', server, { router: name && `The proxy ${name}`, why })),
-  );
-  return [
-    ...(lacksProxy ? [alarm('no-proxy', inputs.storeContact?.member ?? '')] : []),
-    ...missingProxies.map(name => alarm('proxy-missing', name)),
-    ...brokenLinks,
-    ...routers.flatMap(([name, { full }]) =>
-      full ? alarm('router-full', name || 'router', describeFullRouter(full, name)) : [],
-    ),
-    ...failedEtcdNodes.map(([name, why]) => alarm('etcd-node-down', name, { why })),
-  ];
-}
-
-function routerAlarms({ router, state, topology }: StatusInputs): readonly Alarm[] {
-  const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
-  const raise = (alarm: AlarmCode, ids: readonly string[] = []): Alarm[] =>
-    ids.map(id => ({ member: id, code: alarm }));
-  const stalls = [
-    ...raise('reads-stall', router.traffic?.stallingReplicas),
-    ...raise('connections-exhausted', router.traffic?.exhaustedServers),
-  ];
-  if (!member) return stalls;
-  // Without a primary, that is the problem to report, and the catalog's alarm would claim that writes work.
-  const hasCatalogServer = state.standby || topology.primary.kind !== 'absent';
-  const why = router.expiringCertificate;
-  return [
-    ...(hasCatalogServer && router.traffic?.unreadableCatalogs ? [{ member, code }] : []),
-    ...(why ? [{ member, code: 'certificate-expires' satisfies AlarmCode, details: { why } }] : []),
-    ...stalls,
-  ];
-}
-
-/** Names the replicas that should serve reads and cannot, unless another alarm has the cause. */
-function unusedReplicaAlarms(
-  { router, state }: StatusInputs,
-  members: readonly MemberStatus[],
-  others: readonly Alarm[],
-): readonly Alarm[] {
-  return members.flatMap(({ id, replayPaused }) => {
-    const { applyDelayMs, readWeight, withoutReads } = state.members[id]!;
-    if (applyDelayMs > 0 || readWeight === 0 || withoutReads || others.some(({ member }) => member === id)) return [];
-    const why = replayPaused ? 'its replay is paused' : router.traffic?.unusableReplicas?.[id];
-    return why === undefined ? [] : [{ member: id, code: 'replica-unused' satisfies AlarmCode, details: { why } }];
-  });
 }
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
