@@ -1,6 +1,6 @@
 // Stores, classifies and filters the cluster's events for the event list.
 
-import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
+import type { ClusterEvent, EventKind, LogLevel } from '@understudy/core/cluster';
 import type { NoticeSeverity } from './notices.ts';
 
 /** Maximum number of events that the page keeps. */
@@ -20,24 +20,13 @@ export function appendEvents(
 export const EVENT_GROUPS = ['all', 'elections', 'members', 'router', 'operator'] as const;
 export type EventGroup = (typeof EVENT_GROUPS)[number];
 
-/** The category of each event kind. Unlisted kinds belong to `members`. */
+/** The category of each event kind whose name does not give it. All others belong to `members`. */
 const GROUP_BY_KIND: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
   'term-raised': 'elections',
   promised: 'elections',
-  'primary-elected': 'elections',
-  'primary-promoted': 'elections',
-  'primary-established': 'elections',
-  'primary-confirmed': 'elections',
   'cohort-changed': 'elections',
-  'protection-lost': 'elections',
-  'protection-regained': 'elections',
   'data-lost': 'elections',
-  'router-switched': 'router',
-  'router-held': 'router',
-  'router-released': 'router',
   'work-interrupted': 'router',
-  'router-warning': 'router',
-  'router-recovered': 'router',
   'cluster-created': 'operator',
   'cluster-resumed': 'operator',
   'cluster-stopping': 'operator',
@@ -51,44 +40,34 @@ const GROUP_BY_KIND: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
 };
 
 function eventGroup(kind: EventKind): Exclude<EventGroup, 'all'> {
-  return GROUP_BY_KIND[kind] ?? 'members';
+  if (kind.startsWith('router-')) return 'router';
+  return /^(primary|protection)-/.test(kind) ? 'elections' : (GROUP_BY_KIND[kind] ?? 'members');
 }
 
-const SEVERITY_BY_KIND: Partial<Record<EventKind, NoticeSeverity>> = {
-  'server-exited': 'danger',
-  'start-failed': 'danger',
-  'action-failed': 'warning',
-  'slot-lost': 'danger',
-  'archive-failing': 'danger',
-  'archive-refused': 'danger',
-  'archive-damaged': 'danger',
-  'archive-gap': 'danger',
-  'backup-failed': 'warning',
-  'backup-unproven': 'danger',
-  'server-unresponsive': 'danger',
-  'server-failing': 'danger',
-  'server-fenced': 'warning',
-  'agent-exited': 'warning',
-  'clone-failed': 'danger',
-  'protection-lost': 'danger',
-  'protection-regained': 'good',
-  'data-lost': 'danger',
-  alarm: 'danger',
-  'alarm-cleared': 'good',
-  'intent-refused': 'warning',
-  'intent-done': 'good',
-  paused: 'warning',
-  'router-held': 'warning',
-  'router-warning': 'warning',
-  'router-released': 'good',
-  'router-recovered': 'good',
-  'server-recovered': 'good',
-  'primary-established': 'good',
-  'cluster-stopping': 'warning',
-};
+const SEVERITY_BY_LEVEL = { debug: 'note', info: 'note', warn: 'warning', error: 'danger' } as const;
 
-export function eventSeverity(kind: EventKind): NoticeSeverity {
-  return SEVERITY_BY_KIND[kind] ?? 'note';
+/** The kinds whose severity does not follow from their log level. */
+const KINDS_BY_SEVERITY: readonly (readonly [NoticeSeverity, readonly EventKind[]])[] = [
+  ['danger', ['server-exited', 'start-failed', 'server-unresponsive', 'server-failing', 'clone-failed']],
+  ['warning', ['paused', 'cluster-stopping']],
+  ['note', ['test-restore-skipped', 'readers-cancelled', 'sequences-not-advanced']],
+  [
+    'good',
+    [
+      'protection-regained',
+      'alarm-cleared',
+      'intent-done',
+      'primary-established',
+      'router-released',
+      'router-recovered',
+      'server-recovered',
+    ],
+  ],
+];
+
+export function eventSeverity(kind: EventKind, level: LogLevel): NoticeSeverity {
+  const exception = KINDS_BY_SEVERITY.find(([, kinds]) => kinds.includes(kind));
+  return exception?.[0] ?? SEVERITY_BY_LEVEL[level];
 }
 
 /** The user's filter. Every word of `text` must occur in the event's kind, member or message, ignoring case. */

@@ -3,6 +3,7 @@
 import {
   type ClusterEvent,
   getEventLabel,
+  getEventLogLevel,
   isUnresolvedAlarmEnding,
   type RepeatedEvent,
   summarizeEvents,
@@ -107,9 +108,10 @@ function EventEntry({
 }: {
   readonly entry: RepeatedEvent<ClusterEvent>;
 }): JSX.Element {
+  const severity = eventSeverity(event.kind, getEventLogLevel(event.kind));
   const details = Object.entries({ kind: event.kind, term: event.term, ...event.inputs });
   return (
-    <li class={`event tone-${isUnresolvedAlarmEnding(event) ? 'warning' : eventSeverity(event.kind)}`}>
+    <li class={`event tone-${isUnresolvedAlarmEnding(event) ? 'warning' : severity}`}>
       <time dateTime={new Date(event.atMs).toISOString()}>{formatTimeOfDay(event.atMs, 'milliseconds')}</time>
       <span class="kind">{getEventLabel(event)}</span>
       <span class="who">{event.member}</span>
