@@ -2,7 +2,6 @@
 
 import {
   computeFailoverTiming,
-  EVENT_KINDS,
   type EventKind,
   FAILOVER_PHASES,
   type FailoverPhaseName,
@@ -10,6 +9,11 @@ import {
 } from '@understudy/core/cluster';
 import { createHistogram, type Histogram, recordDuration } from '@understudy/core/routing';
 import type { ClusterFacade } from '../facade.ts';
+import responseSchemas from '../response-schemas.json' with { type: 'json' };
+
+/** The schema is bundled anyway. `EVENT_KINDS` would add the description of every kind to the bundle. */
+const KINDS = responseSchemas.Events.properties.events.items.properties.kind.enum as readonly EventKind[];
+
 import { PrimaryChangeTracker } from './completed-terms.ts';
 
 /** The possible causes of a change of primary. */
@@ -34,7 +38,7 @@ const TRIGGERS: Readonly<Record<FailoverTrigger, true>> = {
  * history, because old entries are dropped from it.
  */
 export class FailoverMetrics {
-  readonly eventCounts: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
+  readonly eventCounts: Map<EventKind, number> = new Map(KINDS.map(kind => [kind, 0]));
   readonly failoverCounts: Map<FailoverTrigger, number> = new Map(
     Object.keys(TRIGGERS).map(trigger => [trigger as FailoverTrigger, 0]),
   );
