@@ -155,7 +155,7 @@ function eventsPage(): string {
 
 function runbookPage(): string {
   const introduction = [
-    '`understudy status` and the dashboard show an alarm for as long as it lasts, with its cause and the name of its entry here.',
+    '`understudy status` and the dashboard show most alarms for as long as they last, with the cause and the name of the entry here.',
     '`understudy events` shows what led to it. Words such as MEMBER stand for details.',
     'On several machines, commands need [`--url` or `--data`](operating/three-machines.md#4-use-it).',
   ].join(' ');
