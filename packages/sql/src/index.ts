@@ -4,7 +4,6 @@
 // The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`,
 // then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
 
-export * from './builtins/extensions.ts';
 export { EXTENSION_FUNCTION_KEY, type ExtensionFunctions, FUNCTION_BEHAVIORS } from './builtins/extensions.ts';
 export { getBuiltinCategory } from './builtins/functions.ts';
 export { isParserSetting, isRoleSetting, PARSER_SETTINGS } from './builtins/parser-settings.ts';

@@ -1,6 +1,6 @@
 // Derives the types and defaults of Understudy's configuration from the table of settings.
 
-import type { ExtensionFunctions } from '@understudy/sql';
+import type { ExtensionFunctions } from '@understudy/sql/extensions';
 import type { LogLevel } from './event-levels.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 import { SERVICE_SETTINGS_TABLE } from './service-settings-table.ts';

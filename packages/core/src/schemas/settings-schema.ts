@@ -1,6 +1,6 @@
 // Validates Understudy's configuration, with a zod schema that is built from the table of settings.
 
-import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql';
+import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql/extensions';
 import * as z from 'zod';
 import { parseBytes } from '../cluster/bytes.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';

@@ -7,7 +7,6 @@
 import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { getServerKey } from '@understudy/core/routing';
-import type { ExtensionFunctions } from '@understudy/sql';
 import {
   CatalogGraph,
   CatalogIndex,
@@ -16,6 +15,7 @@ import {
   readCatalogChanges,
   type SchemaChange,
 } from '@understudy/sql';
+import type { ExtensionFunctions } from '@understudy/sql/extensions';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';

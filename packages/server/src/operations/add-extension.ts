@@ -9,7 +9,7 @@ import {
 import { listPreloadedLibraries } from '@understudy/core/import';
 import { type Connection, type Endpoint, getFirstRow, queryOnce, withConnection } from '@understudy/postgres/client';
 import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
-import { findCondaPackage, guessDebianPackage, needsPreload, withPreloadedLibrary } from '@understudy/sql';
+import { findCondaPackage, guessDebianPackage, needsPreload, withPreloadedLibrary } from '@understudy/sql/extensions';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
