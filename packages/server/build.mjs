@@ -65,7 +65,7 @@ const bundleNavigator = { userAgent: 'Node.js' };`,
 writeFileSync(join(bundle, 'package.json'), '{ "type": "commonjs" }\n');
 writeFileSync(
   join(bundle, 'testing-index.mjs'),
-  "import testing from './testing-index.js';\n\nexport const { startCluster } = testing;\n",
+  "import testing from './testing-index.js';\n\nexport const { attachCluster, startCluster } = testing;\n",
 );
 for (const extension of ['d.ts', 'd.mts'])
   copyFileSync(join(dist, 'testing/index.d.ts'), join(bundle, `testing-index.${extension}`));

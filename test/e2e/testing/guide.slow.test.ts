@@ -3,16 +3,20 @@
 
 import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { choosePostgresOsAccount, chownToAccount } from '@understudy/os';
 import { expect, it } from 'vitest';
+import { parse } from 'yaml';
 import { expectSuccess, run } from '../../support/program.ts';
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 const GUIDE = readFileSync(join(ROOT, 'docs/testing.md'), 'utf8');
 /** The code blocks, each with the file name that the sentence before it gives. */
-const BLOCKS = [...GUIDE.matchAll(/(?:as `([\w.]+)`:\n\n)?```(\w+)\n([^`]+)```/g)];
+const BLOCKS = [...GUIDE.matchAll(/(?:as `([\w./-]+)`:\n\n)?```(\w+)\n(.+?)```/gs)];
+
+const SHARED_TEST = 'suite/tea.test.js';
+const PARALLEL_FILES = 8;
 
 type Four = [string, string, string, string];
 
@@ -44,16 +48,22 @@ it('installs the package, loads a dump and survives a failover as the guide says
     NO_COLOR: '1',
     npm_config_registry: registry,
     npm_config_audit: 'false',
+    VITEST_MAX_WORKERS: String(PARALLEL_FILES),
     UNDERSTUDY_PORT: '0',
     UNDERSTUDY_HTTP_PORT: '0',
     UNDERSTUDY_MEMBER_PORT: '0',
   };
   const asUser = { cwd: project, env, account, timeoutMs: 480_000 };
+  const save = (file: string, text: string): void => {
+    mkdirSync(dirname(join(project, file)), { recursive: true });
+    writeFileSync(join(project, file), text);
+  };
   let output = '';
   try {
     expect((await run('node', ['-p', 'process.getuid()'], asUser)).stdout).toMatch(/^[1-9]/);
     for (const [, file, language, text = ''] of BLOCKS) {
-      if (file !== undefined) writeFileSync(join(project, file), text);
+      if (file !== undefined) save(file, text);
+      if (file === SHARED_TEST) for (let i = 1; i < PARALLEL_FILES; i++) save(file.replace('.', `-${i}.`), text);
       if (language !== 'sh') continue;
       const inCheckout = { cwd: ROOT, env: { PACKAGES: packages }, timeoutMs: asUser.timeoutMs };
       const result = await run('sh', ['-ec', text], text.startsWith('npm pack') ? inCheckout : asUser);
@@ -62,6 +72,20 @@ it('installs the package, loads a dump and survives a failover as the guide says
     }
     expect(output).toMatch(/Tests +2 passed/);
     expect(output).toMatch(/^ *tea$/m);
+    expect(output).toMatch(/Tests +16 passed/);
+    expect(output).toMatch(/Tests: +16 passed/);
+
+    const shared = readFileSync(join(project, SHARED_TEST), 'utf8');
+    const imports = "const { test, before: beforeAll, after: afterAll, afterEach } = require('node:test');\n";
+    const nodeTests = Array.from({ length: PARALLEL_FILES }, (_, i) => `node/${i}.js`);
+    for (const file of nodeTests) save(file, imports + shared);
+    const withNode = await run('node', ['run-tests.mjs', `--test-concurrency=${PARALLEL_FILES}`, ...nodeTests], asUser);
+    expectSuccess(withNode);
+    expect(withNode.stdout).toMatch(/pass 16/);
+
+    const workflow = parse(readFileSync(join(project, '.github/workflows/test.yml'), 'utf8'));
+    for (const step of workflow.jobs.test.steps)
+      if (step.run) expectSuccess(await run('sh', ['-ec', step.run], asUser));
 
     const files = ['consumer.mts', 'consumer.cts'];
     for (const file of files) writeFileSync(join(project, file), TYPED_CONSUMER);

@@ -110,11 +110,21 @@ export interface SettingsController {
   change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult>;
 }
 
-/** A fault or another step of an application's test. Without `member`, a lag applies to all replicas. */
+/**
+ * A fault or another step of an application's test. Without `member`, a lag applies to all replicas.
+ * `database` names the database of one of several parallel tests, in place of the application's.
+ */
 export type TestAction =
-  | { readonly kind: 'lag'; readonly delayMs: number; readonly member?: MemberId | undefined }
+  | {
+      readonly kind: 'lag';
+      readonly delayMs: number;
+      readonly member?: MemberId | undefined;
+      readonly database?: string | undefined;
+    }
   | { readonly kind: 'switchover'; readonly member?: MemberId | undefined }
-  | { readonly kind: 'kill-primary' | 'snapshot' | 'reset' };
+  | { readonly kind: 'reset'; readonly database?: string | undefined }
+  | { readonly kind: 'drop-database'; readonly database: string }
+  | { readonly kind: 'kill-primary' | 'snapshot' };
 
 export interface TestingController {
   /** Resolves when the action's effect is complete. `timeoutMs` limits each wait. Throws `UnderstudyError`. */

@@ -9,12 +9,22 @@ import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
 const DEFAULT_TIMEOUT_MS = 120_000;
 const timeoutMs = timeoutMsSchema;
 const member = memberIdSchema.optional();
+/** The prefix keeps these actions from dropping any other database. */
+const database = z.string().regex(/^understudy_test_\w{1,47}$/);
 
 export const testActionSchema: z.ZodType<TestAction & { readonly timeoutMs?: number | undefined }> =
   z.discriminatedUnion('kind', [
-    z.strictObject({ kind: z.literal('lag'), delayMs: applyDelayMsSchema, member, timeoutMs }),
+    z.strictObject({
+      kind: z.literal('lag'),
+      delayMs: applyDelayMsSchema,
+      member,
+      database: database.optional(),
+      timeoutMs,
+    }),
     z.strictObject({ kind: z.literal('switchover'), member, timeoutMs }),
-    z.strictObject({ kind: z.enum(['kill-primary', 'snapshot', 'reset']), timeoutMs }),
+    z.strictObject({ kind: z.literal('reset'), database: database.optional(), timeoutMs }),
+    z.strictObject({ kind: z.literal('drop-database'), database, timeoutMs }),
+    z.strictObject({ kind: z.enum(['kill-primary', 'snapshot']), timeoutMs }),
   ]);
 
 export function addTestingRoutes(app: Hono, facade: ClusterFacade): void {

@@ -47,11 +47,15 @@ export async function restoreSnapshot(target: SnapshotTarget): Promise<string> {
     const oid = target.major >= MIN_MAJOR_WITH_OID ? await findOid(client, name) : null;
     // The OID of the database `postgres` is in the range that is reserved for the system.
     await client.query('SET allow_system_table_mods = on');
-    await endSessions(client, name);
-    await client.query(`DROP DATABASE IF EXISTS ${quote(name)} WITH (FORCE)`);
+    await dropWithSessions(client, name);
     await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
     return getFirstRow((await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows).lsn;
   });
+}
+
+/** Ends the database's sessions, and drops it if it exists. Throws `test-action-failed`. */
+export async function dropDatabase(target: SnapshotTarget): Promise<void> {
+  await withClient(target, 'template1', client => dropWithSessions(client, databaseOf(target)));
 }
 
 /** Makes the router discard its copy of the database's catalog. */
@@ -74,12 +78,13 @@ export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: numbe
 }
 
 /** DROP DATABASE ends the sessions too, but then sleeps for 100 ms (CountOtherDBBackends in procarray.c). */
-async function endSessions(client: pg.Client, database: string): Promise<void> {
+async function dropWithSessions(client: pg.Client, database: string): Promise<void> {
   const sql = 'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1';
   await pollUntil(async () => (await client.query(sql, [database])).rowCount === 0 || null, {
     timeoutMs: END_SESSIONS_WAIT_MS,
     intervalMs: 1,
   });
+  await client.query(`DROP DATABASE IF EXISTS ${quote(database)} WITH (FORCE)`);
 }
 
 const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));

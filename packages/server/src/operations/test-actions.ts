@@ -16,6 +16,7 @@ import type { MemberStatus } from '../api/types.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 import {
+  dropDatabase,
   invalidateRouterCatalog,
   refreshRouterCatalog,
   restoreSnapshot,
@@ -47,7 +48,8 @@ function signalAll(pids: readonly number[], signal: NodeJS.Signals): void {
 
 export class TestActionRunner implements TestingController {
   readonly #deps: TestActionDeps;
-  #isCopyingDatabase = false;
+  /** The URLs of the databases that are being saved, reset or dropped. */
+  readonly #busyDatabases = new Set<string>();
 
   constructor(deps: TestActionDeps) {
     this.#deps = deps;
@@ -56,9 +58,10 @@ export class TestActionRunner implements TestingController {
   async perform(action: TestAction, timeoutMs: number): Promise<OperationResult> {
     const { context, facade } = this.#deps;
     if (action.kind !== 'lag') this.#requireLocalCluster();
+    const target = (): SnapshotTarget => this.#target(timeoutMs, 'database' in action ? action.database : undefined);
     switch (action.kind) {
       case 'lag':
-        return await this.#setLag(this.#selectReplicas(action.member), action.delayMs, timeoutMs);
+        return await this.#setLag(this.#selectReplicas(action.member), action.delayMs, timeoutMs, target);
       case 'kill-primary':
         return await this.killPrimary({}, timeoutMs);
       case 'switchover': {
@@ -67,11 +70,18 @@ export class TestActionRunner implements TestingController {
         return result;
       }
       case 'snapshot':
-        await this.#copyDatabase(saveSnapshot, timeoutMs);
+        await this.#changeDatabase(saveSnapshot, target());
         return context.buildResult('The snapshot of the database is saved.');
       case 'reset':
-        await this.#copyDatabase(target => this.#reset(target), timeoutMs);
+        if (action.database !== undefined) {
+          await this.#changeDatabase(own => this.#resetBesideOthers(own), target());
+          return context.buildResult(`The database ${action.database} is a copy of the snapshot.`);
+        }
+        await this.#changeDatabase(own => this.#reset(own), target());
         return context.buildResult('The database is back at its snapshot, and no replica has simulated lag.');
+      case 'drop-database':
+        await this.#changeDatabase(dropDatabase, target());
+        return context.buildResult(`The database ${action.database} is dropped.`);
       default:
         return action satisfies never;
     }
@@ -124,7 +134,12 @@ export class TestActionRunner implements TestingController {
     );
   }
 
-  async #setLag(replicas: readonly MemberStatus[], delayMs: number, timeoutMs: number): Promise<OperationResult> {
+  async #setLag(
+    replicas: readonly MemberStatus[],
+    delayMs: number,
+    timeoutMs: number,
+    target: () => SnapshotTarget,
+  ): Promise<OperationResult> {
     const { context } = this.#deps;
     const ids = replicas.map(({ id }) => id);
     const change =
@@ -142,7 +157,7 @@ export class TestActionRunner implements TestingController {
     if (delayMs === 0) await this.#waitForReplay(replicas, timeoutMs);
     if (delayMs === 0 || !this.#deps.isLocal) return context.buildResult(message);
     // The test's next read is meant for a replica.
-    const usesReplicas = await refreshRouterCatalog(this.#target(timeoutMs), REPLICA_READS_WAIT_MS);
+    const usesReplicas = await refreshRouterCatalog(target(), REPLICA_READS_WAIT_MS);
     return context.buildResult(usesReplicas ? message : `${message} But the router sends no reads to the replicas.`);
   }
 
@@ -175,18 +190,25 @@ export class TestActionRunner implements TestingController {
     ]);
   }
 
-  async #copyDatabase(copy: (target: SnapshotTarget) => Promise<void>, timeoutMs: number): Promise<void> {
-    if (this.#isCopyingDatabase) throw failure('another snapshot or reset is running');
-    this.#isCopyingDatabase = true;
-    try {
-      await copy(this.#target(timeoutMs));
-    } finally {
-      this.#isCopyingDatabase = false;
-    }
+  /** The lag may be another test's, so it stays, and the replicas that have it are not awaited. */
+  async #resetBesideOthers(target: SnapshotTarget): Promise<void> {
+    const lsn = await restoreSnapshot(target);
+    await Promise.all([
+      this.#waitOnServers(this.#replicas, `NOT ${hasLag(0)} OR ${hasReplayed(lsn)}`, 'The reset', target.timeoutMs),
+      invalidateRouterCatalog(target),
+    ]);
   }
 
-  #target(timeoutMs: number): SnapshotTarget {
-    return { url: this.#deps.facade.url('router'), major: this.#deps.major(), timeoutMs };
+  async #changeDatabase(change: (target: SnapshotTarget) => Promise<void>, target: SnapshotTarget): Promise<void> {
+    if (this.#busyDatabases.has(target.url)) throw failure('another snapshot or reset is running');
+    this.#busyDatabases.add(target.url);
+    await change(target).finally(() => this.#busyDatabases.delete(target.url));
+  }
+
+  #target(timeoutMs: number, database: string | undefined): SnapshotTarget {
+    const url = new URL(this.#deps.facade.url('router'));
+    if (database !== undefined) url.pathname = database;
+    return { url: url.href, major: this.#deps.major(), timeoutMs };
   }
 
   #waitUntilReady(timeoutMs: number): Promise<void> {

@@ -7,12 +7,20 @@ import type { ApiClient } from '../cli/client/api-client.ts';
 
 const TIMEOUT_MS = 120_000;
 
+export const performTestAction = (api: ApiClient, action: TestAction): Promise<OperationResult> =>
+  api.performOperation('POST', '/test', { ...action }, TIMEOUT_MS);
+
 export class ClusterControls {
   readonly #getApi: () => ApiClient;
+  readonly #database: string | undefined;
 
-  /** `getApi` is called for each request, and throws if the cluster is not running. */
-  constructor(getApi: () => ApiClient) {
+  /**
+   * @param getApi Called for each request. Throws if the cluster is not running.
+   * @param database The test's own database, if it shares the cluster.
+   */
+  constructor(getApi: () => ApiClient, database?: string) {
     this.#getApi = getApi;
+    this.#database = database;
   }
 
   readonly setLag = async (delayMs: number, member?: string): Promise<void> => {
@@ -20,22 +28,18 @@ export class ClusterControls {
       throw new UnderstudyError('bad-request', {
         why: `the lag must be a whole number of milliseconds from 0 to ${PAUSED_LAG_MS}, not ${delayMs}`,
       });
-    await this.#perform({ kind: 'lag', delayMs, member });
+    await this.#perform({ kind: 'lag', delayMs, member, database: this.#database });
   };
   readonly pauseReplication = (replica?: string): Promise<void> => this.setLag(PAUSED_LAG_MS, replica);
   readonly resumeReplication = (replica?: string): Promise<void> => this.setLag(0, replica);
   readonly killPrimary = async (): Promise<string> => (await this.#perform({ kind: 'kill-primary' })).member!;
   readonly switchover = async (member?: string): Promise<string> =>
     (await this.#perform({ kind: 'switchover', member })).member!;
-  readonly addReplica = async (): Promise<string> => (await this.#post('/replicas', {})).member!;
-  readonly snapshot = async (): Promise<void> => void (await this.#perform({ kind: 'snapshot' }));
-  readonly reset = async (): Promise<void> => void (await this.#perform({ kind: 'reset' }));
+  readonly addReplica = async (): Promise<string> =>
+    (await this.#getApi().performOperation('POST', '/replicas', {}, TIMEOUT_MS)).member!;
+  readonly reset = async (): Promise<void> => void (await this.#perform({ kind: 'reset', database: this.#database }));
 
   #perform(action: TestAction): Promise<OperationResult> {
-    return this.#post('/test', action);
-  }
-
-  #post(path: string, body: object): Promise<OperationResult> {
-    return this.#getApi().performOperation('POST', path, { ...body }, TIMEOUT_MS);
+    return performTestAction(this.#getApi(), action);
   }
 }

@@ -2,9 +2,10 @@
 // `pg-understudy/testing`: a temporary cluster for an application's tests (docs/testing.md). The exported types import
 // nothing, so that build.mjs can publish one declaration file for both module formats.
 
+import { randomBytes } from 'node:crypto';
 import { fileURLToPath } from 'node:url';
 import { ApiClient } from '../cli/client/api-client.ts';
-import { ClusterControls } from './controls.ts';
+import { ClusterControls, performTestAction } from './controls.ts';
 import { createTemporaryCluster } from './temporary-cluster.ts';
 
 export type Consistency = 'strong' | 'session' | 'bounded' | 'eventual';
@@ -39,9 +40,15 @@ export interface ClusterMember {
  * A running cluster. Each method resolves when its effect is complete, and gives up after two minutes. It rejects with
  * an Error whose `code` is listed in docs/errors.md.
  */
-export interface TestCluster extends AsyncDisposable {
+interface RunningCluster extends AsyncDisposable {
   /** The router's URL, with role, password and database. It stays valid through failovers and resets. */
   readonly url: string;
+  /** The parts of `url`. */
+  readonly host: string;
+  readonly port: number;
+  readonly user: string;
+  readonly password: string;
+  readonly database: string;
   /** The dashboard's URL, with its token. */
   readonly dashboardUrl: string;
   /** The cluster's directory, which has the logs, for `understudy … --data`. */
@@ -64,6 +71,11 @@ export interface TestCluster extends AsyncDisposable {
   switchover(to?: string): Promise<string>;
   /** Resolves with the new replica's ID. */
   addReplica(): Promise<string>;
+}
+
+export interface TestCluster extends RunningCluster {
+  /** The argument of {@link attachCluster}. It contains the cluster's secrets. */
+  readonly handle: string;
   /** Makes the present contents of the database the state that `reset()` returns to, for example after migrations. */
   snapshot(): Promise<void>;
   /**
@@ -75,6 +87,23 @@ export interface TestCluster extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
+/** A database of one's own on a shared cluster. Lag, failovers and new replicas affect all who share the cluster. */
+export interface AttachedCluster extends RunningCluster {
+  /** Returns this database to the cluster's snapshot. Other databases and any lag stay as they are. */
+  reset(): Promise<void>;
+  /** Drops this database. The cluster keeps running. */
+  stop(): Promise<void>;
+}
+
+/** The contents of `TestCluster.handle`. */
+interface Handle {
+  readonly url: string;
+  readonly apiUrl: string;
+  readonly token: string;
+  readonly directory: string;
+}
+
+const CONSISTENCIES: readonly Consistency[] = ['strong', 'session', 'bounded', 'eventual'];
 /** These describe the machine's PostgreSQL. Other variables are meant for the project's own cluster. */
 const INHERITED_SETTINGS: Readonly<Record<string, string>> = {
   UNDERSTUDY_PROVIDER: 'provider',
@@ -99,19 +128,66 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
   const settings = toSettings(options);
   const temporary = await createTemporaryCluster();
   const { url, apiUrl, token } = await temporary.start({ settings, cwd: process.cwd(), env: toEnvironment(settings) });
+  const handle: Handle = { url, apiUrl, token, directory: temporary.directory };
+  const { cluster, getApi } = connect(handle, undefined, () => temporary.remove());
+  const snapshot = async (): Promise<void> => void (await performTestAction(getApi(), { kind: 'snapshot' }));
+  try {
+    await snapshot();
+    return { ...cluster, snapshot, handle: Buffer.from(JSON.stringify(handle)).toString('base64url') };
+  } catch (error) {
+    await cluster.stop();
+    throw error;
+  }
+}
+
+/**
+ * Creates a database from the snapshot of a running cluster, which another process may have started. Rejects with
+ * `bad-request` if `handle` is not a cluster's, and like the cluster's methods otherwise.
+ */
+export async function attachCluster(handle: string | undefined): Promise<AttachedCluster> {
+  const database = `understudy_test_${randomBytes(8).toString('hex')}`;
+  const drop = (api: ApiClient) => performTestAction(api, { kind: 'drop-database', database });
+  const { cluster } = connect(parseHandle(handle), database, drop);
+  await cluster.reset();
+  return cluster;
+}
+
+function parseHandle(text: string | undefined): Handle {
+  try {
+    const handle = JSON.parse(Buffer.from(text!, 'base64url').toString()) as Handle;
+    if (URL.canParse(handle.url) && URL.canParse(handle.apiUrl)) return handle;
+  } catch {
+    // The error below says more.
+  }
+  throw badRequest("attachCluster needs the `handle` of a cluster. Pass it on from the runner's global set-up.");
+}
+
+/** `ownDatabase` takes the place of the application's. */
+function connect(handle: Handle, ownDatabase: string | undefined, end: (api: ApiClient) => Promise<unknown>) {
+  const { apiUrl, token, directory } = handle;
+  const url = Object.assign(new URL(handle.url), ownDatabase && { pathname: ownDatabase });
   const api = new ApiClient(apiUrl, token);
-  let stopping: Promise<void> | null = null;
-  const stop = (): Promise<void> => (stopping ??= temporary.remove());
+  let stopping: Promise<unknown> | null = null;
+  const stop = async (): Promise<void> => void (await (stopping ??= end(api)));
   const getApi = (): ApiClient => {
     if (stopping !== null) throw Object.assign(new Error('The cluster was stopped.'), { code: 'not-running' });
     return api;
   };
-  const cluster: TestCluster = {
-    ...new ClusterControls(getApi),
-    url,
+  const cluster: AttachedCluster = {
+    ...new ClusterControls(getApi, ownDatabase),
+    url: url.href,
+    host: url.hostname.replace(/^\[(.*)\]$/, '$1'),
+    port: Number(url.port),
+    user: decodeURIComponent(url.username),
+    password: decodeURIComponent(url.password),
+    database: decodeURIComponent(url.pathname.slice(1)),
     dashboardUrl: `${apiUrl}/#token=${token}`,
-    directory: temporary.directory,
-    urlWith: consistency => `${url}?options=${encodeURIComponent(`-c understudy.consistency=${consistency}`)}`,
+    directory,
+    urlWith: consistency => {
+      if (!CONSISTENCIES.includes(consistency))
+        throw badRequest(`"${consistency}" is not a consistency. The levels are ${CONSISTENCIES.join(', ')}.`);
+      return `${url.href}${url.search ? '&' : '?'}options=${encodeURIComponent(`-c understudy.consistency=${consistency}`)}`;
+    },
     members: async () =>
       (await getApi().status()).members.map(({ id, role, port }) => ({
         id,
@@ -121,19 +197,15 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
     stop,
     [Symbol.asyncDispose]: stop,
   };
-  try {
-    await cluster.snapshot();
-    return cluster;
-  } catch (error) {
-    await stop();
-    throw error;
-  }
+  return { cluster, getApi };
 }
+
+const badRequest = (message: string): TypeError => Object.assign(new TypeError(message), { code: 'bad-request' });
 
 function toSettings(options: ClusterOptions): Record<string, unknown> {
   const unknown = Object.keys(options).find(name => !OPTION_NAMES.includes(name));
   if (unknown !== undefined)
-    throw new TypeError(`startCluster has no option "${unknown}". Its options are ${OPTION_NAMES.join(', ')}.`);
+    throw badRequest(`startCluster has no option "${unknown}". Its options are ${OPTION_NAMES.join(', ')}.`);
   const { settings = {}, init, ...rest } = options;
   const named = { ...rest, init: typeof init === 'object' ? fileURLToPath(init.href) : init };
   return {
