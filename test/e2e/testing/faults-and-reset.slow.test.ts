@@ -60,6 +60,11 @@ it('shows a stale read at eventual and none at strong', async () => {
   expect(await ids(eventual)).toEqual([1, 2, 3]);
 });
 
+it('the router is seen to read on a replica once the lag is set', async () => {
+  const { stdout, stderr } = await command('test', 'lag', '1s');
+  expect(stdout + stderr).toMatch(/lag of .* is 1.* s\.$/m);
+});
+
 it('lags only the named replica, which then catches up by itself', async () => {
   await cluster.setLag(3_600_000, 'n3');
   await insert();

@@ -71,8 +71,10 @@ export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: numbe
   return await withClient(target, databaseOf(target), async client => {
     await client.query(INVALIDATE_CATALOG_SQL);
     await client.query("SET understudy.consistency = 'eventual'");
+    // Without a table, the router takes this for a question about the address, which the primary answers.
+    const sql = 'SELECT pg_is_in_recovery() AS standby FROM pg_am LIMIT 1';
     const probe = async (): Promise<true | null> =>
-      (await client.query<{ standby: boolean }>('SELECT pg_is_in_recovery() AS standby')).rows[0]?.standby || null;
+      (await client.query<{ standby: boolean }>(sql)).rows[0]?.standby || null;
     return (await pollUntil(probe, { timeoutMs: waitMs, intervalMs: POLL_MS })) ?? false;
   });
 }
