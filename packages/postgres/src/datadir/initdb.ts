@@ -48,7 +48,7 @@ export async function writeNewDataDirectory(
   const { account, credentials, settings } = options;
   const args = [`--username=${credentials.superuserRole}`, ...INITDB_ARGS];
   await runInitdb(options, [...args, ...(await chooseLocaleOptions(options))], directory);
-  await runStatements(options, directory, 'postgres', SETUP_STATEMENTS);
+  await runStatements(options, directory, 'postgres', setupStatements(options.provider.version.major));
   const ownStatements = [
     ...passwordStatements(credentials),
     ...createApplicationStatements(credentials),
@@ -138,11 +138,12 @@ async function runStatements(
 }
 
 /** Creates Understudy's roles, and the database in which the remaining statements run. */
-const SETUP_STATEMENTS: readonly string[] = [
+const setupStatements = (major: number): readonly string[] => [
   `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN`,
   `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION`,
   `CREATE ROLE ${ROUTER_ROLE} LOGIN`,
-  `CREATE DATABASE ${AGENT_DATABASE}`,
+  // By default, the whole database would also go into the WAL, which is then copied to each replica.
+  `CREATE DATABASE ${AGENT_DATABASE}${major >= 15 ? ' STRATEGY file_copy' : ''}`,
   ...AGENT_DATABASE_SETUP_STATEMENTS,
 ];
 

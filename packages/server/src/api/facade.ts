@@ -122,7 +122,8 @@ export type TestAction =
       readonly database?: string | undefined;
     }
   | { readonly kind: 'switchover'; readonly member?: MemberId | undefined }
-  | { readonly kind: 'reset'; readonly database?: string | undefined }
+  /** Without a snapshot, `orEmpty` makes the database empty, where the reset would otherwise fail. */
+  | { readonly kind: 'reset'; readonly database?: string | undefined; readonly orEmpty?: boolean | undefined }
   | { readonly kind: 'drop-database'; readonly database: string }
   | { readonly kind: 'kill-primary' | 'snapshot' };
 

@@ -22,7 +22,12 @@ export const testActionSchema: z.ZodType<TestAction & { readonly timeoutMs?: num
       timeoutMs,
     }),
     z.strictObject({ kind: z.literal('switchover'), member, timeoutMs }),
-    z.strictObject({ kind: z.literal('reset'), database: database.optional(), timeoutMs }),
+    z.strictObject({
+      kind: z.literal('reset'),
+      database: database.optional(),
+      orEmpty: z.boolean().optional(),
+      timeoutMs,
+    }),
     z.strictObject({ kind: z.literal('drop-database'), database, timeoutMs }),
     z.strictObject({ kind: z.enum(['kill-primary', 'snapshot']), timeoutMs }),
   ]);

@@ -39,16 +39,19 @@ export async function saveSnapshot(target: SnapshotTarget): Promise<void> {
  * Returns the WAL position at which the database is complete. Throws `no-snapshot` or `test-action-failed`. After a
  * failure, another call completes the work.
  */
-export async function restoreSnapshot(target: SnapshotTarget): Promise<string> {
+export async function restoreSnapshot(target: SnapshotTarget, orEmpty = false): Promise<string> {
   const name = databaseOf(target);
   return await withClient(target, 'template1', async client => {
-    if ((await findOid(client, SNAPSHOT)) === null) throw new UnderstudyError('no-snapshot', { database: name });
+    const hasSnapshot = (await findOid(client, SNAPSHOT)) !== null;
+    if (!hasSnapshot && !orEmpty) throw new UnderstudyError('no-snapshot', { database: name });
     // The router ends an idle client whose database has another OID than at its login.
     const oid = target.major >= MIN_MAJOR_WITH_OID ? await findOid(client, name) : null;
     // The OID of the database `postgres` is in the range that is reserved for the system.
     await client.query('SET allow_system_table_mods = on');
     await dropWithSessions(client, name);
-    await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
+    const options = oid === null ? '' : `OID ${oid}`;
+    if (hasSnapshot) await copyDatabase(client, SNAPSHOT, name, options);
+    else await client.query(`CREATE DATABASE ${quote(name)} TEMPLATE template0 ${options}`);
     return getFirstRow((await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows).lsn;
   });
 }

@@ -74,10 +74,10 @@ export class TestActionRunner implements TestingController {
         return context.buildResult('The snapshot of the database is saved.');
       case 'reset':
         if (action.database !== undefined) {
-          await this.#changeDatabase(own => this.#resetBesideOthers(own), target());
+          await this.#changeDatabase(own => this.#resetBesideOthers(own, action.orEmpty), target());
           return context.buildResult(`The database ${action.database} is a copy of the snapshot.`);
         }
-        await this.#changeDatabase(own => this.#reset(own), target());
+        await this.#changeDatabase(own => this.#reset(own, action.orEmpty), target());
         return context.buildResult('The database is back at its snapshot, and no replica has simulated lag.');
       case 'drop-database':
         await this.#changeDatabase(dropDatabase, target());
@@ -176,9 +176,9 @@ export class TestActionRunner implements TestingController {
     }
   }
 
-  async #reset(target: SnapshotTarget): Promise<void> {
+  async #reset(target: SnapshotTarget, orEmpty?: boolean): Promise<void> {
     const { context } = this.#deps;
-    const lsn = await restoreSnapshot(target);
+    const lsn = await restoreSnapshot(target, orEmpty);
     await context.updateState(
       state => withSimulatedLag(state, Object.keys(state.members), 0),
       'A reset has ended the simulated replication lag.',
@@ -191,8 +191,8 @@ export class TestActionRunner implements TestingController {
   }
 
   /** The lag may be another test's, so it stays, and the replicas that have it are not awaited. */
-  async #resetBesideOthers(target: SnapshotTarget): Promise<void> {
-    const lsn = await restoreSnapshot(target);
+  async #resetBesideOthers(target: SnapshotTarget, orEmpty?: boolean): Promise<void> {
+    const lsn = await restoreSnapshot(target, orEmpty);
     await Promise.all([
       this.#waitOnServers(this.#replicas, `NOT ${hasLag(0)} OR ${hasReplayed(lsn)}`, 'The reset', target.timeoutMs),
       invalidateRouterCatalog(target),

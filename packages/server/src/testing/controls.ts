@@ -37,7 +37,8 @@ export class ClusterControls {
     (await this.#perform({ kind: 'switchover', member })).member!;
   readonly addReplica = async (): Promise<string> =>
     (await this.#getApi().performOperation('POST', '/replicas', {}, TIMEOUT_MS)).member!;
-  readonly reset = async (): Promise<void> => void (await this.#perform({ kind: 'reset', database: this.#database }));
+  readonly reset = async (): Promise<void> =>
+    void (await this.#perform({ kind: 'reset', database: this.#database, orEmpty: true }));
 
   #perform(action: TestAction): Promise<OperationResult> {
     return performTestAction(this.#getApi(), action);

@@ -132,7 +132,8 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
   const { cluster, getApi } = connect(handle, undefined, () => temporary.remove());
   const snapshot = async (): Promise<void> => void (await performTestAction(getApi(), { kind: 'snapshot' }));
   try {
-    await snapshot();
+    // Without `init`, the database is empty, and a reset needs no snapshot for that.
+    if (settings['init'] !== undefined) await snapshot();
     return { ...cluster, snapshot, handle: Buffer.from(JSON.stringify(handle)).toString('base64url') };
   } catch (error) {
     await cluster.stop();
