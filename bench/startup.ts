@@ -6,10 +6,10 @@
 // on a disk.
 
 import { execFileSync } from 'node:child_process';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import pg from 'pg';
-import { startCluster } from '../packages/server/src/testing/index.ts';
+import { attachCluster, startCluster } from '../packages/server/src/testing/index.ts';
 import { TestCluster, UNDERSTUDY_BIN } from '../test/support/cluster.ts';
 import { expectSuccess, run } from '../test/support/program.ts';
 import { markdownTable, publishResults } from './lib/publish.ts';
@@ -29,13 +29,16 @@ if (values.provider !== undefined) process.env['UNDERSTUDY_PROVIDER'] = values.p
 
 const OTHER_NEW = 'other build: new cluster';
 const OTHER_RESTART = 'other build: restart';
+const OTHER_TESTING = 'other build: startCluster()';
 /** Each measurement, with the one that it is compared with. */
 const BASELINES = {
   [OTHER_NEW]: null,
   [OTHER_RESTART]: null,
+  [OTHER_TESTING]: null,
   'new cluster': OTHER_NEW,
   restart: OTHER_RESTART,
-  'startCluster()': OTHER_NEW,
+  'startCluster()': OTHER_TESTING,
+  'attachCluster()': OTHER_TESTING,
   'the first reset()': OTHER_NEW,
   'reset()': OTHER_NEW,
 } as const;
@@ -74,13 +77,18 @@ async function measureReset(): Promise<void> {
     await pool.query('CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id');
     await time(name, () => cluster.reset());
   }
+  await time('attachCluster()', () => attachCluster(cluster.handle));
   await pool.end();
   await cluster.stop();
 }
 
 for (let round = 0; round < Number(values.rounds); round++) {
-  if (values.against !== undefined)
+  if (values.against !== undefined) {
     await measureStarts(join(values.against, 'packages/server/bin/understudy.mjs'), OTHER_NEW, OTHER_RESTART);
+    const bundle = resolve(values.against, 'packages/server/dist/bundle/testing-index.mjs');
+    const other = (await import(bundle)) as { startCluster: typeof startCluster };
+    await (await time(OTHER_TESTING, () => other.startCluster())).stop();
+  }
   await measureStarts(UNDERSTUDY_BIN, 'new cluster', 'restart');
   await measureReset();
 }

@@ -82,6 +82,16 @@ it('stop() drops the database, and the cluster goes on', async () => {
   await expect(own.reset()).rejects.toMatchObject({ code: 'not-running' });
 });
 
+it('without init files or a snapshot, a reset empties the database', async () => {
+  await using empty = await startCluster({ replicas: 0 });
+  const pool = new pg.Pool({ connectionString: empty.url, idleTimeoutMillis: 0 });
+  for (let round = 0; round < 2; round++) {
+    await expect(pool.query('create table orders ()')).resolves.toMatchObject({ command: 'CREATE' });
+    await empty.reset();
+  }
+  await pool.end();
+});
+
 it('bad arguments get an error with a code', async () => {
   const error = { code: 'bad-request' };
   for (const handle of [undefined, cluster.url]) await expect(attachCluster(handle)).rejects.toMatchObject(error);
