@@ -17,7 +17,7 @@ export class RouterFailure extends Error {
   }
 
   /**
-   * True for 08007. In a transaction block, this error must be FATAL: a driver recognizes a COMMIT in doubt by its
+   * True for 08007. In a transaction block, this error must be FATAL: a driver recognizes an unknown outcome by its
    * closed connection, and libpqxx 7.10 runs the transaction again after an ERROR. Outside a block it must be an ERROR,
    * because lib/pq 1.10.7 and Laravel 8.83 repeat a single write after a closed connection.
    */

@@ -1,7 +1,7 @@
 // Finds the changes with which an operator has stopped the writers of a server (the "source"), and that its copy has
 // inherited.
 
-/** What lets applications write to a server. Names are quoted for SQL. */
+/** The roles and databases through which applications can write to a server. Names are quoted for SQL. */
 export interface WriteAccess {
   /** All roles, and PUBLIC. */
   readonly roles: readonly string[];

@@ -40,7 +40,7 @@ export interface ClusterPaths {
   readonly importStatus: string;
   /** Exists while an import may have slots on its source server. Has the login for dropping them, and mode 0600. */
   readonly importSource: string;
-  /** Who could write to an import's source server when the copy began. */
+  /** The write access to an import's source server, as it was when the copy began. */
   readonly importAccess: string;
   /** Lists the roles, rights and objects in which a logical import differs from its source server. */
   readonly importDifferences: string;

@@ -44,7 +44,7 @@ export class PrimaryChanger {
     const { kind, to } = request;
     const from = this.#context.state.rule?.primary;
     const result = await this.runElection(request, timeoutMs);
-    // A failover that names nobody only asks for a working primary, which may be the old one.
+    // A failover without a target only asks for a working primary, which may be the old one.
     const isAsRequested = to === null ? kind === 'failover' || result.member !== from : result.member === to;
     if (isAsRequested) return result;
     throw new UnderstudyError('other-primary', { kind, wanted: to ?? 'a replica', primary: result.member! });
