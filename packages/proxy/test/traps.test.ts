@@ -8,7 +8,7 @@ const page = readFileSync(fileURLToPath(new URL('../../../docs/compatibility.md'
 /** Returns the numbers of the traps that appear in the title of a test of the router or the proxy. */
 function tested(): ReadonlySet<number> {
   const files = ['router/test/integration/', 'proxy/test/integration/'].flatMap(folder =>
-    readdirSync(packages + folder)
+    readdirSync(packages + folder, { recursive: true, encoding: 'utf8' })
       .filter(name => name.endsWith('.test.ts'))
       .map(name => folder + name),
   );
