@@ -7,6 +7,7 @@ import {
   type ConsistencyLevel,
   describeRouteReason,
   getStandbyClusterSource,
+  isReasonOfText,
   type RouteReason,
   routeReason,
   STRONG_CONSISTENCY,
@@ -137,9 +138,8 @@ export class ReplicaTransactionDispatcher {
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: RouteReason): DispatchResult {
     const { context, state, responder, snapshots } = this.#components;
     const { transaction } = state;
-    // Any other move is due to the state of the cluster, which a retry may not meet.
-    const needsPrimary = request.texts.some(({ parsed }) => parsed.destination !== 'replica');
-    if (state.hasRepeatableReadSnapshot && needsPrimary) snapshots.recordNeedForPrimary();
+    // The other reasons concern the state of the cluster, so a retry may not meet them.
+    if (state.hasRepeatableReadSnapshot && isReasonOfText(reason)) snapshots.recordNeedForPrimary();
     if (transaction === null || transaction.replayDisabledReason !== null) {
       state.recordStuckTransaction();
       responder.fail(
