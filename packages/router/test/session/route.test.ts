@@ -332,6 +332,15 @@ table(
       { request: incomplete, before: [`${BEGIN_READ} ISOLATION LEVEL REPEATABLE READ`, READ] },
       STAY,
     ],
+    ...['COPY (DELETE FROM t RETURNING 1) TO STDOUT', 'COPY (SELECT 1 FOR UPDATE) TO STDOUT'].map(
+      sql =>
+        [
+          `keeps its snapshot for ${sql}, which every server refuses`,
+          sql,
+          { before: [`${BEGIN_READ} ISOLATION LEVEL REPEATABLE READ`, READ] },
+          STAY,
+        ] as const,
+    ),
   ],
 );
 

@@ -373,14 +373,17 @@ function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, con
   if (statements.length > 1 && (request.kind !== 'query' || !isUnparsable(texts[0]!.parsed))) return false;
   if (request.runsUnknownSql) return texts.length === 0 && describeRequest(request).onlyFetchesFromPortals;
   return texts.every(({ parsed }) => {
-    const version = state.transaction?.connection?.parameters.get('server_version') ?? '';
     // A newer server may accept the text, which may then do anything.
-    if (isUnparsable(parsed)) return Number.parseInt(version, 10) <= GRAMMAR_MAJOR;
+    if (isUnparsable(parsed)) {
+      const version = state.transaction?.connection?.parameters.get('server_version') ?? '';
+      return Number.parseInt(version, 10) <= GRAMMAR_MAJOR;
+    }
     const [statement] = parsed.statements;
     if (statement === undefined) return false;
     const { kind, type, facts } = statement;
-    if (kind === 'write')
-      return (type === 'ddl' || facts.has('modifies-rows') || facts.has('locks-rows')) && !parsed.mayBeRewritten;
+    const writesRows = facts.has('modifies-rows') || facts.has('locks-rows');
+    if (kind === 'write' || (kind === 'copy' && writesRows))
+      return (type === 'ddl' || writesRows) && !parsed.mayBeRewritten;
     if (kind !== 'read' && kind !== 'copy') return facts.has('takes-read-locks');
     // The cached catalog omits some system objects that do exist.
     const missing = [...parsed.unknownRelations, ...parsed.unknownFunctions.map(({ schema, name }) => schema ?? name)];
