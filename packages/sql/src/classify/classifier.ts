@@ -106,7 +106,7 @@ export class SqlClassifier {
       const tree = yield* parseStatements(this.#parser, bytes.subarray(0, length), stepBytes);
       return typeof tree === 'string' ? null : () => this.#analyzeScanned(scanned, tree);
     } catch {
-      // The parser may have failed on another client's text, and is then being replaced.
+      // The analysis parses the text again, and classifies it as unknown if the parser fails once more.
       return () => this.#analyzeScanned(scanned);
     }
   }
