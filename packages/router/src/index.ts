@@ -7,8 +7,7 @@ export { atEndOfTurn } from './backend/end-of-turn.ts';
 export { StatementRefused } from './backend/errors.ts';
 export { PreparedInternalQuery } from './backend/internal-query.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
-export type { BackendCredential } from './backend/login.ts';
-export { BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
+export { type BackendCredential, BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
 export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
 export {
   type BackendTls,
@@ -41,12 +40,12 @@ export {
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { SharedProbes } from './freshness/shared-probes.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
-export type { ClientSignal } from './frontend/session-context.ts';
-export {
-  type ExplainRequest,
-  type RouterNotification,
-  type RouterPeerMessage,
-  type SessionContext,
+export type {
+  ClientSignal,
+  ExplainRequest,
+  RouterNotification,
+  RouterPeerMessage,
+  SessionContext,
 } from './frontend/session-context.ts';
 export { toStartupFailure } from './frontend/session-startup.ts';
 export { type RouterOptions } from './options.ts';

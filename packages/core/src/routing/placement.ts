@@ -3,8 +3,7 @@
 
 import { STRONG_CONSISTENCY } from './consistency-levels.ts';
 import { isReplicaUsable } from './load-balancer.ts';
-import type { ReadPlacement } from './read-barrier.ts';
-import { type ReadRoutingOptions } from './read-barrier.ts';
+import type { ReadPlacement, ReadRoutingOptions } from './read-barrier.ts';
 import { isStalling, type ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
 

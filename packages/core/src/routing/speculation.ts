@@ -2,8 +2,7 @@
 // enough. The choice affects only speed, because the response is checked before the client gets any of it.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { SessionConsistencyState } from './consistency-state.ts';
-import { type PrimaryPositions } from './consistency-state.ts';
+import type { PrimaryPositions, SessionConsistencyState } from './consistency-state.ts';
 import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, type TimelinePosition } from './floors.ts';
 import { applyProbeResults } from './freshness-requirement.ts';
 import { isReplicaUsable, isWorthLeaving, pickReplica } from './load-balancer.ts';

@@ -1,8 +1,7 @@
 // Keeps the dashboard's state up to date by polling the status and reading the event stream.
 
 import { batch } from '@preact/signals';
-import type { ClusterEvent } from '@understudy/core/cluster';
-import { backoffMs } from '@understudy/core/cluster';
+import { backoffMs, type ClusterEvent } from '@understudy/core/cluster';
 import {
   ApiError,
   fetchResourceUsage,

@@ -2,13 +2,13 @@
 
 import type { Socket } from 'node:net';
 import { Transform } from 'node:stream';
-import type { ServerAddress } from '@understudy/router';
 import {
   type BackendCredential,
   BackendLogin,
   type BackendTls,
   dialServer,
   getRequiredChannelBinding,
+  type ServerAddress,
   sendCancelRequest,
   startBackendTls,
 } from '@understudy/router';

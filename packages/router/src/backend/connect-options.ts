@@ -1,8 +1,7 @@
 // Options for opening a backend connection.
 
 import type { Socket } from 'node:net';
-import type { BackendCancelKey } from '@understudy/wire';
-import { type ScramSaltAndIterations } from '@understudy/wire';
+import type { BackendCancelKey, ScramSaltAndIterations } from '@understudy/wire';
 import type { BackendCredential } from './login.ts';
 import type { ServerAddress } from './socket.ts';
 import type { BackendTls } from './tls.ts';

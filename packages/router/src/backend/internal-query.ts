@@ -1,10 +1,8 @@
 // Ways to run the router's own queries, besides `BackendConnection.query`.
 
 import { type ErrorFields, frontend } from '@understudy/wire';
-import type { BackendConnection } from './connection.ts';
-import { avoidSnapshotWait, READ_COMMITTED_SQL } from './connection.ts';
-import type { Rows } from './pending-responses.ts';
-import { INTERNAL, type ResponseHandler } from './pending-responses.ts';
+import { avoidSnapshotWait, type BackendConnection, READ_COMMITTED_SQL } from './connection.ts';
+import { INTERNAL, type ResponseHandler, type Rows } from './pending-responses.ts';
 
 const EXECUTE_AND_SYNC = Buffer.concat([frontend.encodeExecute(), frontend.SYNC]);
 let lastQueryId = 0;

@@ -15,8 +15,7 @@ import {
   readFrameSize,
   type TransactionStatus,
 } from '@understudy/wire';
-import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import { type MessageRange } from '../backend/connection.ts';
+import type { BackendConnection, BackendConnectionOwner, MessageRange } from '../backend/connection.ts';
 import { append, Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import { isSentByRoutine } from '../backend/notices.ts';

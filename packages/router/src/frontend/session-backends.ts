@@ -6,8 +6,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import { CLEANUP_TIMEOUT_MS, resetConnection } from '../backend/reset-connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import type { CheckoutCriteria, PendingCheckout } from '../pool/pool.ts';
-import { BackendPool } from '../pool/pool.ts';
+import { BackendPool, type CheckoutCriteria, type PendingCheckout } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionContext } from './session-context.ts';

@@ -9,8 +9,7 @@ import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wi
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
-import type { CachedQueryText } from '../backend/query-text-cache.ts';
-import { copyText } from '../backend/query-text-cache.ts';
+import { type CachedQueryText, copyText } from '../backend/query-text-cache.ts';
 import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage } from './client-request.ts';
 

@@ -1,8 +1,7 @@
 // The data that the router keeps about a commit in flight. If the primary is lost, the router uses this data to find
 // out whether the transaction committed.
 
-import type { ServerRunId } from '@understudy/core/routing';
-import { type InDoubtCommit } from '@understudy/core/routing';
+import type { InDoubtCommit, ServerRunId } from '@understudy/core/routing';
 
 /** A commit that was sent and is not confirmed yet. */
 export interface PendingCommit {

@@ -3,8 +3,7 @@
 
 import type { RouteReason } from '@understudy/core/routing';
 import { BackendMessageType, type ErrorFields, type TransactionStatus } from '@understudy/wire';
-import type { BackendConnection } from '../backend/connection.ts';
-import { type MessageRange } from '../backend/connection.ts';
+import type { BackendConnection, MessageRange } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { RouterFailure } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';

@@ -1,7 +1,6 @@
 // The record of what a session may have lost with a server. `continuity/session-loss-handler.ts` acts on it.
 
-import type { CatalogFinding } from '@understudy/core/continuity';
-import { type LostSessionState } from '@understudy/core/continuity';
+import type { CatalogFinding, LostSessionState } from '@understudy/core/continuity';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { type RequestsAwaitingCatalog } from './request-analysis.ts';
 import type { UnloggedDataTracker } from './unlogged-data.ts';

@@ -7,12 +7,12 @@ import type {
   ClusterEvent,
   ErrorCode,
   FailoverTiming,
+  MajorUpgrade,
   MemberId,
   PrimaryChange,
   ReplayBlocker,
   TermRecord,
 } from '@understudy/core/cluster';
-import { type MajorUpgrade } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
 import type { CapacityLimit, FullRouter, ReadSummary, RouterTraffic } from '@understudy/core/routing';

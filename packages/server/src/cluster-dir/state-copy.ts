@@ -16,8 +16,7 @@ import { buildTopology } from '@understudy/core/routing';
 import { parseClusterState, parseMemberReport } from '@understudy/core/schemas';
 import { writeFileAtomically } from '@understudy/os';
 import { readFileSync } from '@understudy/os/fs';
-import type { EtcdStore } from '@understudy/store/etcd';
-import { CoalescingWriter } from '@understudy/store/etcd';
+import { CoalescingWriter, type EtcdStore } from '@understudy/store/etcd';
 import type { Logger } from '../log/log.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 

@@ -4,8 +4,7 @@
 import { join, resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { existsSync } from '@understudy/os/fs';
-import type { EtcdCredentials } from '@understudy/store/etcd';
-import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '@understudy/store/etcd';
+import { ETCD_PROXY_USER, ETCD_ROOT_USER, type EtcdCredentials } from '@understudy/store/etcd';
 import { parseDocument } from 'yaml';
 import { readReferencedFile } from '../settings/file.ts';
 import type { LocalEtcdNode } from './etcd-join-plan.ts';

@@ -13,8 +13,7 @@ import {
 import { findOperationRequiringDrain } from '@understudy/core/routing';
 import { sleep } from '@understudy/os';
 import { deriveAgentLogin } from '@understudy/postgres/client';
-import type { EtcdStore } from '@understudy/store/etcd';
-import { fetchEtcdNodeStatus } from '@understudy/store/etcd';
+import { type EtcdStore, fetchEtcdNodeStatus } from '@understudy/store/etcd';
 import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';

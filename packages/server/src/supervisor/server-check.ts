@@ -12,8 +12,8 @@ import {
   type ServerRoleReport,
 } from '@understudy/core/routing';
 import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
-import type { BackendConnection } from '@understudy/router';
 import {
+  type BackendConnection,
   connectAsRouterRole,
   fetchRoleReport,
   getSslMode,

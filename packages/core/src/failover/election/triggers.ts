@@ -7,8 +7,7 @@
 // the newly promoted primary.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
-import { parseReplicaApplicationName } from '../../cluster/index.ts';
+import { type ElectionTrigger, parseReplicaApplicationName, type QuorumRule } from '../../cluster/index.ts';
 import { classifyTrigger } from '../../cluster/wording/primary-change.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';

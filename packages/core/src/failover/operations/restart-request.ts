@@ -4,8 +4,7 @@
 // In the cluster state, `intent` holds the request, and `rule` holds the current term (election epoch) and its cohort
 // (the synchronous standbys).
 
-import type { PendingOperatorRequest, QuorumRule } from '../../cluster/index.ts';
-import { parseAnyApplicationName } from '../../cluster/index.ts';
+import { type PendingOperatorRequest, parseAnyApplicationName, type QuorumRule } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {

@@ -4,8 +4,7 @@
 // replica's limits (`HOT_STANDBY_SETTINGS`, such as max_connections) must never be below its primary's, so raised
 // limits reach the replicas first and lowered limits reach the primary first.
 
-import type { HotStandbySettingValues, MemberId } from '../../cluster/index.ts';
-import { HOT_STANDBY_SETTINGS } from '../../cluster/index.ts';
+import { HOT_STANDBY_SETTINGS, type HotStandbySettingValues, type MemberId } from '../../cluster/index.ts';
 
 /** The state of one member, as far as it matters for a rolling restart. */
 export interface RollingRestartMember {

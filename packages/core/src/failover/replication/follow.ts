@@ -7,14 +7,6 @@
 // the term.
 
 import { formatBytes } from '../../cluster/bytes.ts';
-import type {
-  MemberId,
-  PrimaryServerReport,
-  QuorumRule,
-  ReplicaServerReport,
-  ServerReport,
-  WalPosition,
-} from '../../cluster/index.ts';
 import {
   beginsWithNewData,
   findLastCommonLsn,
@@ -22,9 +14,15 @@ import {
   formatReplicaApplicationName,
   isWalAncestor,
   lagBytes,
+  type MemberId,
   type MemberSpec,
   maxLsn,
+  type PrimaryServerReport,
   parseAnyApplicationName,
+  type QuorumRule,
+  type ReplicaServerReport,
+  type ServerReport,
+  type WalPosition,
 } from '../../cluster/index.ts';
 import type { AgentAction, AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';

@@ -7,8 +7,7 @@
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import type { MemberReport, QuorumRule, ServerReport } from '../../cluster/index.ts';
-import { getElapsedMs } from '../../cluster/index.ts';
+import { getElapsedMs, type MemberReport, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';

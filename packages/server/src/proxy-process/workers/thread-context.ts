@@ -1,14 +1,14 @@
 // The `WorkerContext` of a worker thread, and the messages that the worker exchanges with other workers. These messages
 // pass through the proxy's main thread, which is called the coordinator.
 
-import type {
-  PeerMessageHandler,
-  WorkerContext,
-  WorkerPeerNotification,
-  WorkerPeerRequest,
-  WorkerPeerResponse,
+import {
+  type PeerMessageHandler,
+  PerWorkerCounter,
+  type WorkerContext,
+  type WorkerPeerNotification,
+  type WorkerPeerRequest,
+  type WorkerPeerResponse,
 } from '@understudy/proxy';
-import { PerWorkerCounter } from '@understudy/proxy';
 import { SharedProbes, SharedReplays } from '@understudy/router';
 import type { IpcLink } from '@understudy/store';
 import type { ProxyStartMessage } from '../messages.ts';

@@ -6,9 +6,9 @@ import { fileURLToPath } from 'node:url';
 import { backoffMs } from '@understudy/core/cluster';
 import { errnoOf } from '@understudy/os';
 import { stat } from '@understudy/os/fs';
-import type { IpcLink } from '@understudy/store';
 import {
   createLinkToChild,
+  type IpcLink,
   OTHER_VERSION_CAUSE,
   OTHER_VERSION_EXIT_CODE,
   OTHER_VERSION_OBSTACLE,

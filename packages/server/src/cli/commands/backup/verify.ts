@@ -1,8 +1,7 @@
 // `understudy backup verify`: checks all base backups and WAL of an archive, or of the single backups in a folder.
 
 import { isDeepStrictEqual } from 'node:util';
-import type { Archive, DamageRecord } from '@understudy/archive';
-import { checkArchive } from '@understudy/archive';
+import { type Archive, checkArchive, type DamageRecord } from '@understudy/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import type { CommandContext } from '../../context/command-context.ts';
