@@ -3,14 +3,7 @@
 export { Archive, type BackupRecord, type DamageRecord } from './archive.ts';
 export { checkArchive } from './check-archive.ts';
 export { addBackupToArchive, createSingleBackup } from './manual-backup.ts';
-export {
-  type ArchiverOptions,
-  type ArchiverTopology,
-  type ClusterServerAddress,
-  HEARTBEAT_INTERVAL_MS,
-  type MessageFromArchiver,
-  type MessageToArchiver,
-} from './messages.ts';
+export * from './messages.ts';
 export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-recovery.ts';
 export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 export { queryRestoredData, type RestorePurpose, TURNED_OFF_NOTES } from './restored-data.ts';

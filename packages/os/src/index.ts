@@ -11,13 +11,7 @@ export {
 export { replaceFile, syncDirectory } from './atomic-file.ts';
 export { BlockWriter } from './block-writer.ts';
 export { ConsumedBufferTracker, freeBuffer, markBufferFreeable } from './buffer-release.ts';
-export {
-  type CommandResult,
-  postgresEnvironment,
-  runCommand,
-  spawnOptionsForAccount,
-  withSystemPath,
-} from './command.ts';
+export * from './command.ts';
 export { explainDeniedAccess } from './denied-access.ts';
 export {
   assertRoomFor,
@@ -30,23 +24,7 @@ export {
   isDiskFullError,
 } from './disk.ts';
 export { errnoOf, nullIfMissing, nullIfNoSuchPath, nullIfThrows } from './errno.ts';
-export {
-  chownToAccount,
-  exists,
-  filterAccessible,
-  isAccessible,
-  isContainedPath,
-  makePrivateDirectory,
-  readChunks,
-  readIfExists,
-  readRangeAndClose,
-  replaceFileWithoutFsync,
-  restrictPermissions,
-  syncFile,
-  syncTree,
-  watchDirectory,
-  writeFileAtomically,
-} from './files.ts';
+export * from './files.ts';
 export { ensureIgnoredByGit, GIT_IGNORE_FILE, removeGitIgnoreFile } from './git-ignore.ts';
 export { openPostmasterPipe, type PostmasterPipe } from './postmaster-pipe.ts';
 export {

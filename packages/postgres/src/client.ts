@@ -14,13 +14,7 @@ export {
 } from './client/credentials.ts';
 export { queryPrepared } from './client/prepared.ts';
 export { STAT_ACTIVITY_SQL } from './client/stat-functions.ts';
-export {
-  installTlsFiles,
-  readTlsContents,
-  type TlsContents,
-  type TlsFilePaths,
-  tlsFilePaths,
-} from './client/tls-files.ts';
+export * from './client/tls-files.ts';
 export { socketPath } from './client/unix-socket.ts';
 export { streamWal } from './client/wal-stream.ts';
 export { ScriptConnectionError, type ScriptLogin, type StatementResult } from './script/connection.ts';

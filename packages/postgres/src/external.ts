@@ -22,11 +22,7 @@ export {
 export { listUnreadableUnloggedData } from './import/unlogged-data.ts';
 export { readUndumpedState, rehearseUpgrade } from './import/upgrade-rehearsal.ts';
 export { readWriteAccess } from './import/write-access.ts';
-export {
-  inspectServerAndInstallation,
-  type ServerInspection,
-  type ServerInspectionOptions,
-} from './inspection/compare-server.ts';
+export * from './inspection/compare-server.ts';
 export {
   findUnsupportedSettings,
   probeInstallation,

@@ -1,12 +1,6 @@
 // The layout of a member's directory, and the formats of PostgreSQL's files.
 
-export {
-  assertManifestMatches,
-  type FileDigest,
-  findManifestMismatches,
-  MANIFEST_LIMIT_BYTES,
-  parseManifest,
-} from './formats/backup-manifest.ts';
+export * from './formats/backup-manifest.ts';
 export { readControlFile } from './formats/control-file.ts';
 export {
   type ChosenClusterDirectory,

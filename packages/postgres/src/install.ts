@@ -1,13 +1,7 @@
 // Finds and installs PostgreSQL's binaries.
 
 export { userCacheDirectory } from './install/cache-directory.ts';
-export {
-  condaEnvironmentPath,
-  ensureCondaBinaries,
-  findCondaInstaller,
-  findOwnCondaEnvironment,
-  installCondaPackage,
-} from './install/conda.ts';
+export * from './install/conda.ts';
 export { describeOutdatedMinor, hasDefect, KNOWN_DEFECTS } from './install/minor-releases.ts';
 export { ensureEmbeddedPackageDownloaded } from './install/npm-binaries.ts';
 export {

@@ -7,11 +7,4 @@ export { ProxyPeers } from './peers/proxy-peers.ts';
 export { ProxyServer } from './proxy-server.ts';
 export { type ProxyStats } from './proxy-stats.ts';
 export { PerWorkerCounter } from './workers/shared-counts.ts';
-export {
-  createSingleWorkerContext,
-  type PeerMessageHandler,
-  type WorkerContext,
-  type WorkerPeerNotification,
-  type WorkerPeerRequest,
-  type WorkerPeerResponse,
-} from './workers/worker-context.ts';
+export * from './workers/worker-context.ts';

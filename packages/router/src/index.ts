@@ -39,7 +39,6 @@ export {
 } from './errors.ts';
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { SharedProbes } from './freshness/shared-probes.ts';
-export { type ClientActivity } from './frontend/client-timeouts.ts';
 export type {
   ClientSignal,
   ExplainRequest,
@@ -50,12 +49,7 @@ export type {
 export { toStartupFailure } from './frontend/session-startup.ts';
 export { type RouterOptions } from './options.ts';
 export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
-export {
-  buildLoginProfileQuery,
-  type LoginProfile,
-  parseLoginProfile,
-  UNKNOWN_LOGIN_PROFILE,
-} from './pool/login-profile.ts';
+export * from './pool/login-profile.ts';
 export { type PoolStatsRow } from './pool/pool-manager.ts';
 export { type ClientIdentity } from './pool/pool-users.ts';
 export { TransactionPoolerError } from './pool/transaction-pooler.ts';

@@ -5,14 +5,6 @@ export { getTemporaryPath, writeFileDurably } from './durable-file.ts';
 export { EmbeddedStore, readStateFile } from './embedded.ts';
 export { type IpcLink, openChannel } from './link.ts';
 export { notifyListeners } from './listeners.ts';
-export {
-  createLinkToChild,
-  createLinkToParent,
-  exitUnlessSupervisorVersion,
-  OTHER_VERSION_CAUSE,
-  OTHER_VERSION_EXIT_CODE,
-  OTHER_VERSION_OBSTACLE,
-  SUPERVISOR_VERSION_ENV,
-} from './process-link.ts';
+export * from './process-link.ts';
 export { RemoteStore } from './remote.ts';
 export { serveStore } from './serve.ts';

@@ -14,12 +14,7 @@ export {
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
-export {
-  type ArchivedPosition,
-  type ArchiveWriter,
-  computeGaplessStartLsn,
-  findArchiveResumePoint,
-} from './position.ts';
+export * from './position.ts';
 export type * from './recovery-plan.ts';
 export { collectSegments, findWalEnd, listSourcesThatReach, planRecovery } from './recovery-plan.ts';
 export {

@@ -53,13 +53,7 @@ export * from './replication/replay-conflict.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, isManagedSlotName, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
-export {
-  formatSynchronousStandbyNames,
-  NONEXISTENT_STANDBY,
-  parseSynchronousStandbyNames,
-  parseSyncQuorum,
-  type SyncQuorum,
-} from './replication/synchronous-names.ts';
+export * from './replication/synchronous-names.ts';
 export { isStreamingInTerm, resolveCascadeUpstream } from './replication/upstream.ts';
 export * from './replication/vacuum-horizon.ts';
 export { filterSyncStandbysByZone, shouldBeSyncStandby } from './replication/zones.ts';

@@ -7,12 +7,7 @@ export * from './budget/sequence-hold.ts';
 export * from './budget/shares.ts';
 export * from './budget/uploads.ts';
 export * from './budget/waits.ts';
-export {
-  buildTopology,
-  type DrainDeadline,
-  findComparableSourcePosition,
-  findOperationRequiringDrain,
-} from './build-topology.ts';
+export * from './build-topology.ts';
 export * from './checkout/decide-checkout.ts';
 export * from './checkout/leftovers.ts';
 export * from './choose-server.ts';

@@ -2,15 +2,7 @@
 
 export { crc32c } from './crc32c.ts';
 export { findWrongDatabaseCopy, isDatabaseFileCopy } from './database-copies.ts';
-export {
-  isTimelineHistoryFileName,
-  isWalSegmentName,
-  parseWalSegmentName,
-  timelineHistoryFileName,
-  toHex8,
-  walSegmentName,
-  walSegmentStart,
-} from './file-names.ts';
+export * from './file-names.ts';
 export { RMGR, type WalRecord, WalRecordReader } from './reader.ts';
 export { decodeRecordBody, type RecordBody, type RelationKey, readRelationKey } from './record-body.ts';
 export { clearTablespaceLocations } from './tablespace-records.ts';
