@@ -3,7 +3,7 @@
 // An observation queries the server over a persistent connection. A ping opens a new connection without logging in.
 // Pings distinguish a hung server from a server whose sessions are only waiting for a lock.
 
-import { type FailoverConfig, PostgresError, type ServerReport } from '@understudy/core/cluster';
+import { type FailoverConfig, PostgresError, pick, type ServerReport } from '@understudy/core/cluster';
 import {
   findWalFileBeingReplayed,
   isProcessSuspended,
@@ -427,43 +427,21 @@ export class ServerMonitor {
 /** Extracts the part of an observation that is published to the other members. */
 function toServerReport(observed: ServerObservation): ServerReport {
   if (observed.kind === 'primary') {
-    const {
-      kind,
-      timeline,
-      history,
-      insertLsn,
-      flushLsn,
-      senders,
-      synchronousNames,
-      synchronousNamesInForce,
-      logicalSlots,
-      otherSlots,
-    } = observed;
+    const { logicalSlots, otherSlots } = observed;
     return {
-      kind,
-      timeline,
-      history,
-      insertLsn,
-      flushLsn,
-      senders,
-      synchronousNames,
-      synchronousNamesInForce,
+      ...pick(observed, 'kind', 'timeline', 'history', 'insertLsn', 'flushLsn'),
+      ...pick(observed, 'senders', 'synchronousNames', 'synchronousNamesInForce'),
       ...(logicalSlots ? { logicalSlots } : {}),
       ...(otherSlots ? { otherSlots } : {}),
     };
   }
-  const { kind, timeline, history, receiveLsn, replayLsn, walEnd, receiver, replayPaused, followsAs } = observed;
   const { followsAt = null, replayedCommitAtMs = null, lacks, syncedSlots, endsWithFragment } = observed;
-  const replay = { receiveLsn, replayLsn, replayPaused, replayedCommitAtMs, ...(lacks ? { lacks } : {}) };
   return {
-    kind,
-    timeline,
-    history,
-    walEnd,
-    receiver,
-    followsAs,
+    ...pick(observed, 'kind', 'timeline', 'history', 'walEnd', 'receiver', 'followsAs'),
     followsAt,
-    ...replay,
+    ...pick(observed, 'receiveLsn', 'replayLsn', 'replayPaused'),
+    replayedCommitAtMs,
+    ...(lacks ? { lacks } : {}),
     ...(syncedSlots ? { syncedSlots } : {}),
     ...(endsWithFragment ? { endsWithFragment } : {}),
   };

@@ -20,6 +20,7 @@ export * from './major-upgrade.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';
 export * from './memory-sizing.ts';
+export * from './pick.ts';
 export * from './postgres-error.ts';
 export * from './postgres-settings.ts';
 export * from './proxy-roster.ts';

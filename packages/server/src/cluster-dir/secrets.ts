@@ -1,7 +1,7 @@
 // Generates, reads and rotates secrets.json, which holds the passwords of Understudy's roles and the API token.
 
 import { randomBytes } from 'node:crypto';
-import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, pick, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, explainDeniedAccess, isAccessible } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
@@ -110,10 +110,7 @@ export async function createSecrets(
     router: generatePassword(),
   };
   const secrets: ClusterSecrets = {
-    superuser: passwords.superuser,
-    superuserRole: passwords.superuserRole,
-    replication: passwords.replication,
-    router: passwords.router,
+    ...pick(passwords, 'superuser', 'superuserRole', 'replication', 'router'),
     token: generatePassword(),
     ...(passwords.application && { application: passwords.application }),
   };

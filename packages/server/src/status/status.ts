@@ -19,6 +19,7 @@ import {
   type PrimaryServerReport,
   parseAnyApplicationName,
   parseReplicaApplicationName,
+  pick,
   type ServerReport,
   type Settings,
 } from '@understudy/core/cluster';
@@ -512,13 +513,8 @@ export function unreachableAfterMs({ failover }: Settings): number {
 }
 
 function describeUpgrade(state: StatusInputs['state'], upgrade: MajorUpgrade): StatusDocument['majorUpgrade'] {
-  const { step, from, to, warnings, failure } = upgrade;
   return {
-    step,
-    from,
-    to,
-    warnings,
-    failure,
+    ...pick(upgrade, 'step', 'from', 'to', 'warnings', 'failure'),
     pending: listPendingMembers(state),
     fallbacks: listRollbackMembers(state),
   };

@@ -159,46 +159,13 @@ export function analyzeFunctionSource(
     if (!(error instanceof WorkBudgetExceeded)) throw error;
     analyzer.assumeAnything();
   }
-  const {
-    primaryReason,
-    sideEffects,
-    mayUseAnyRelation,
-    mayRunDdl,
-    mayCallAnyFunction,
-    dependsOnContext,
-    dependsOnTime,
-    hasTimeLiteral,
-    changesParseContext,
-    mayCacheUnshareablePlans,
-    declaredNames,
-    identifiers,
-    calledNames,
-    fieldNames,
-    operators,
-  } = analyzer;
+  // The analyzer's other public fields are its findings.
+  const { firstParameter: _, ...findings } = analyzer;
   return {
-    primaryReason,
-    sideEffects,
-    mayUseAnyRelation,
-    mayRunDdl,
-    mayCallAnyFunction,
-    dependsOnContext,
-    dependsOnTime,
-    hasTimeLiteral,
-    changesParseContext,
-    mayCacheUnshareablePlans,
-    declaredNames,
-    identifiers,
-    calledNames,
-    fieldNames,
-    operators,
+    ...findings,
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
-    isSettingHelper: analyzer.isSettingHelper,
     settingArguments: findSettingArguments(tokens),
-    customSettingNames: analyzer.customSettingNames,
-    settingNames: analyzer.settingNames,
-    resetSettingNames: analyzer.resetSettingNames,
   };
 }
 

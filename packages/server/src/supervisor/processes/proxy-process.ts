@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
-import { type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
+import { pick, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import {
   type Address,
   describeFullRouter,
@@ -172,11 +172,7 @@ export class ProxyProcess {
   async reload(options: ProxyOptions): Promise<void> {
     this.#proxyOptions = {
       ...options,
-      name: this.#proxyOptions.name,
-      host: this.#proxyOptions.host,
-      port: this.#proxyOptions.port,
-      workers: this.#proxyOptions.workers,
-      discoveredPeers: this.#proxyOptions.discoveredPeers,
+      ...pick(this.#proxyOptions, 'name', 'host', 'port', 'workers', 'discoveredPeers'),
     };
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
     void this.#warnOfUnknownRoleReplicas();
