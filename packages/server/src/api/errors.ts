@@ -19,24 +19,10 @@ const STATUS_OVERRIDES: Partial<Record<ErrorCode, HttpErrorStatus>> = {
 /** The HTTP status codes of error responses. */
 export type HttpErrorStatus = 400 | 401 | 403 | 404 | 409 | 413 | 500 | 503 | 504;
 
+const STATUS_BY_EXIT = { usage: 400, refused: 409, timedOut: 504, noPrimary: 503, error: 500 } as const;
+
 export function httpStatusForError(code: ErrorCode): HttpErrorStatus {
-  const override = STATUS_OVERRIDES[code];
-  if (override !== undefined) return override;
-  const { exit } = ERROR_CATALOG[code];
-  switch (exit) {
-    case 'usage':
-      return 400;
-    case 'refused':
-      return 409;
-    case 'timedOut':
-      return 504;
-    case 'noPrimary':
-      return 503;
-    case 'error':
-      return 500;
-    default:
-      return exit satisfies never;
-  }
+  return STATUS_OVERRIDES[code] ?? STATUS_BY_EXIT[ERROR_CATALOG[code].exit];
 }
 
 export function toErrorResponse(error: UnderstudyError): ErrorResponse {

@@ -14,6 +14,7 @@ import {
   lagBytes,
   type MajorUpgrade,
   type MemberId,
+  type MemberOperation,
   type MemberReport,
   type MemberSpec,
   type PrimaryServerReport,
@@ -445,33 +446,26 @@ function formatOptionalLsn(lsn: Lsn | null | undefined): string | null {
   return lsn === null || lsn === undefined ? null : formatLsn(lsn);
 }
 
-function memberState(report: MemberReport): MemberStatus['state'] {
-  switch (report.operation?.kind) {
-    case 'cloning':
-      return 'cloning';
-    case 'rewinding':
-      return 'rewinding';
-    case 'initdb':
-    case 'starting':
-    case 'promoting':
-      return 'starting';
-    default:
-  }
-  switch (report.server.kind) {
-    case 'primary':
-    case 'replica':
-      return 'running';
-    case 'starting':
-      return 'starting';
-    case 'unresponsive':
-    case 'failing':
-      return 'failed';
-    case 'stopped':
-    case 'absent':
-      return 'stopped';
-    default:
-      return report.server satisfies never;
-  }
+const STATE_DURING_OPERATION: Readonly<Partial<Record<MemberOperation['kind'], MemberStatus['state']>>> = {
+  cloning: 'cloning',
+  rewinding: 'rewinding',
+  initdb: 'starting',
+  starting: 'starting',
+  promoting: 'starting',
+};
+
+const STATE_OF_SERVER: Readonly<Record<ServerReport['kind'], MemberStatus['state']>> = {
+  primary: 'running',
+  replica: 'running',
+  starting: 'starting',
+  unresponsive: 'failed',
+  failing: 'failed',
+  stopped: 'stopped',
+  absent: 'stopped',
+};
+
+function memberState({ operation, server }: MemberReport): MemberStatus['state'] {
+  return (operation && STATE_DURING_OPERATION[operation.kind]) ?? STATE_OF_SERVER[server.kind];
 }
 
 function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected: MemberId | undefined): string | null {

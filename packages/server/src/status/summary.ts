@@ -29,20 +29,13 @@ export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string
 
 function describeStoreProblem({ member, problem, sinceContactMs }: StoreContact): string {
   const duration = formatDuration(Math.floor(sinceContactMs / 1000) * 1000);
-  switch (problem) {
-    case 'unreachable':
-      return `${member} has heard nothing from etcd for ${duration}.`;
-    case 'no-quorum':
-      return `etcd has no quorum, and has taken no write for ${duration}.`;
-    case 'no-space':
-      return `etcd has exceeded its space quota (NOSPACE), and has taken no write for ${duration}.`;
-    case 'rolled-back':
-      return 'etcd was restored from an old snapshot, or has lost its data.';
-    case 'unreadable':
-      return `${member} cannot read the state of the cluster in etcd.`;
-    default:
-      return problem satisfies never;
-  }
+  return {
+    unreachable: `${member} has heard nothing from etcd for ${duration}.`,
+    'no-quorum': `etcd has no quorum, and has taken no write for ${duration}.`,
+    'no-space': `etcd has exceeded its space quota (NOSPACE), and has taken no write for ${duration}.`,
+    'rolled-back': 'etcd was restored from an old snapshot, or has lost its data.',
+    unreadable: `${member} cannot read the state of the cluster in etcd.`,
+  }[problem];
 }
 
 /** Gives the member's last error, unless one of its alarms already does. */

@@ -31,16 +31,7 @@ export interface StatusViewOptions {
 
 /** Returns the exit code of `status` for the cluster's overall health (the `verdict` field). */
 export function exitCodeForHealth(verdict: StatusDocument['verdict']): ExitCode {
-  switch (verdict) {
-    case 'healthy':
-      return EXIT_CODES.ok;
-    case 'degraded':
-      return EXIT_CODES.degraded;
-    case 'no-primary':
-      return EXIT_CODES.noPrimary;
-    default:
-      return verdict satisfies never;
-  }
+  return { healthy: EXIT_CODES.ok, degraded: EXIT_CODES.degraded, 'no-primary': EXIT_CODES.noPrimary }[verdict];
 }
 
 /** Renders the cluster's health, the replication tree and the connection details. The text ends with a line break. */
@@ -228,7 +219,10 @@ function memberColumns(status: StatusDocument, colors: Colors): readonly TableCo
       ),
       colorize: ({ member }, text) => (member.role === 'primary' || member.standbyLeader ? colors.cyan(text) : text),
     },
-    { ...column('STATE', 'left', 0, stateText), colorize: ({ member }, text) => stateColor(member, colors)(text) },
+    {
+      ...column('STATE', 'left', 0, stateText),
+      colorize: ({ member }, text) => colors[STATE_COLORS[member.state]](text),
+    },
     column('ADDRESS', 'left', 6, member => `${member.host}:${member.port}`),
     ...(status.members.some(({ zone }) => zone !== undefined)
       ? [column('ZONE', 'left', 2, member => member.zone ?? '-')]
@@ -273,23 +267,16 @@ function stateWithDetail(state: string, detail: string | null): string {
   return detail === null || detail === state ? state : detail.startsWith(state) ? detail : `${state} (${detail})`;
 }
 
-function stateColor(member: MemberStatus, colors: Colors): (text: string) => string {
-  switch (member.state) {
-    case 'running':
-      return colors.green;
-    case 'starting':
-    case 'cloning':
-    case 'rewinding':
-    case 'unknown':
-      return colors.yellow;
-    case 'stopped':
-    case 'unreachable':
-    case 'failed':
-      return colors.red;
-    default:
-      return member.state satisfies never;
-  }
-}
+const STATE_COLORS = {
+  running: 'green',
+  starting: 'yellow',
+  cloning: 'yellow',
+  rewinding: 'yellow',
+  unknown: 'yellow',
+  stopped: 'red',
+  unreachable: 'red',
+  failed: 'red',
+} as const satisfies Record<MemberStatus['state'], keyof Colors>;
 
 /**
  * Formats the durability settings and the router's counters as one line. If the line is too long, it
