@@ -41,9 +41,9 @@ import {
   findExitCause,
   findReplayFailure,
   findStartFailureCause,
-  type PostgresServer,
   type PostmasterExit,
 } from '@understudy/postgres/instance';
+import { type ActionContext } from './actions/context.ts';
 import { ActionExecutor } from './actions/executor.ts';
 import { describeFailedAction } from './actions/failure-message.ts';
 import { requireSystemId } from './actions/repair.ts';
@@ -64,10 +64,7 @@ import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
 import { DataFaultTracker } from './state/data-faults.ts';
-import type { InstalledBinaries } from './state/installed-binaries.ts';
 import { LocalAgentStateTracker } from './state/local-facts.ts';
-import type { PromisedTermFile } from './state/promise-file.ts';
-import type { PromotionMarker } from './state/promotion-marker.ts';
 import { AgentStoreClient } from './store-client.ts';
 import { TransitionEventEmitter } from './transition-events.ts';
 
@@ -95,14 +92,10 @@ const RECENT_CHANGE_WINDOW_MS = 1000;
 /** In idle mode, file watches report most changes of the configuration, so the files are compared only this often. */
 const IDLE_SYNC_INTERVAL_MS = 10_000;
 
-export interface AgentDependencies {
+export interface AgentDependencies
+  extends Pick<ActionContext, 'server' | 'binaries' | 'termPromiseFile' | 'promotionMarker' | 'onLeftCluster'> {
   readonly store: Store;
-  readonly server: PostgresServer;
-  readonly binaries: InstalledBinaries;
-  readonly termPromiseFile: PromisedTermFile;
-  readonly promotionMarker: PromotionMarker;
   readonly onEvent: (event: UnsavedEvent) => void;
-  readonly onLeftCluster: () => void;
 }
 
 function describeExitStatus({ signal, exitCode }: PostmasterExit): string {

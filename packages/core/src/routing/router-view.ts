@@ -79,14 +79,11 @@ export interface RouterView {
   readonly policy: ReadPolicy;
 }
 
-export interface RouterViewInput {
-  readonly topology: Topology;
+export interface RouterViewInput extends Pick<RouterView, 'topology' | 'consistencyState' | 'policy'> {
   /** The states of the topology's replicas, which carry over from one view to the next. */
   readonly replicas: readonly ReplicaState[];
   /** The primary's load state, from {@link createReadCandidateForPrimary}. Needed only for `readsOnPrimary: share`. */
   readonly primary: ReplicaState | null;
-  readonly consistencyState: RouterConsistencyState;
-  readonly policy: ReadPolicy;
 }
 
 /**

@@ -80,6 +80,7 @@ interface RoleRecord {
   /** At most one of `verifier` and `md5Hash` is set. */
   readonly verifier: ScramVerifier | null;
   readonly md5Hash: string | null;
+  /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
   readonly login: LoginProfile;
 }
@@ -115,13 +116,9 @@ const MAX_MD5_WARNINGS = 20;
 const SERVER_POLL_MS = 50;
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
-export interface RoleLookupResult {
+export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
   readonly exists: boolean;
   readonly secret: ScramSecret;
-  readonly md5Hash: string | null;
-  /** The role's connection limit, or -1 for none. */
-  readonly connectionLimit: number;
-  readonly login: LoginProfile;
 }
 
 /** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */

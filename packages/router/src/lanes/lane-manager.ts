@@ -12,7 +12,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import { RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
-import { CheckoutSuperseded, type ServerRole } from '../pool/open-connection.ts';
+import { CheckoutSuperseded, type PoolKey } from '../pool/open-connection.ts';
 import type { BackendPool, PendingCheckout } from '../pool/pool.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -45,16 +45,8 @@ interface LaneGroup extends Pick<LaneTarget, 'role' | 'term' | 'user' | 'profile
 }
 
 /** The properties that select a read's lane. They rarely change between the reads of a session. */
-export interface LaneTarget {
+export interface LaneTarget extends PoolKey {
   readonly listener: MultiplexedReadListener;
-  readonly server: RoutableServer;
-  readonly role: ServerRole;
-  /**
-   * The current primary's term, which increases with each election. Connections to the primary of an earlier term are
-   * not used.
-   */
-  readonly term: number;
-  readonly user: PoolUser;
   readonly profile: LaneProfile;
   readonly sendContext: SendContext;
 }

@@ -1,6 +1,6 @@
 // Recognizes the fast-path function calls with which libpq and pgJDBC read and write large objects.
 
-import { FRAME_HEADER_BYTES, FrontendMessageType } from '@understudy/wire';
+import { type ByteRange, FRAME_HEADER_BYTES, FrontendMessageType } from '@understudy/wire';
 
 /**
  * The OIDs from pg_proc.dat of lo_create, lo_open, lo_close, loread, lowrite, lo_lseek, lo_creat, lo_tell, lo_unlink,
@@ -10,11 +10,8 @@ const FUNCTION_OIDS: ReadonlySet<number> = new Set([
   715, 952, 953, 954, 955, 956, 957, 958, 964, 1004, 3170, 3171, 3172,
 ]);
 
-interface Message {
+interface Message extends ByteRange {
   readonly type: number;
-  readonly chunk: Buffer;
-  readonly start: number;
-  readonly end: number;
 }
 
 /**

@@ -8,15 +8,12 @@ import {
   normalizeSettingName,
   type ParsedQuery,
 } from '@understudy/sql';
-import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import { type ByteRange, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 
-interface Message {
+interface Message extends ByteRange {
   readonly type: number;
-  readonly chunk: Buffer;
-  readonly start: number;
-  readonly end: number;
   readonly statement: ClientPreparedStatement | null;
 }
 

@@ -103,10 +103,7 @@ export type LoginSettingsResult =
   | { readonly ok: false; readonly message: string };
 
 /** Configured defaults for sessions that set nothing themselves. */
-export interface RouterSettingDefaults {
-  readonly continuity: TransactionContinuityMode;
-  readonly consistency: ConsistencyLevelName;
-  readonly maxLagMs: number;
+export interface RouterSettingDefaults extends Omit<RouterSettings, 'route'> {
   /** The default consistency levels of particular roles and databases, by name. They override `consistency`. */
   readonly roleConsistency: Readonly<Record<string, ConsistencyLevelName>>;
   readonly databaseConsistency: Readonly<Record<string, ConsistencyLevelName>>;

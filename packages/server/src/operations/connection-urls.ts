@@ -18,7 +18,7 @@ import { type ClusterSecrets, selectApplicationLogin } from '../cluster-dir/secr
 
 const QUERY_TIMEOUT_MS = 2000;
 
-interface ConnectionUrlsDeps {
+export interface ConnectionUrlsDeps {
   readonly secrets: () => ClusterSecrets;
   /**
    * This machine's TLS files, for connecting to servers on other machines. Null if those connections are not encrypted.

@@ -23,7 +23,6 @@ import {
   requireWalToDemote,
 } from '@understudy/core/failover';
 import type { StatementSample } from '@understudy/core/routing';
-import type { TlsFilePaths } from '@understudy/postgres/client';
 import { validateSettings } from '@understudy/postgres/config';
 import { listSwitchoverWarnings } from '@understudy/postgres/instance';
 import { ActivityService, type ActivitySources } from '@understudy/proxy/activity';
@@ -39,7 +38,6 @@ import type {
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
@@ -49,7 +47,7 @@ import { addExtension } from './add-extension.ts';
 import { requireNoArchivedLoss } from './archive-check.ts';
 import { ClusterAccessController } from './cluster-access.ts';
 import { ClusterSettingsController, type OwnSettingsDeps } from './cluster-settings.ts';
-import { ConnectionUrls } from './connection-urls.ts';
+import { ConnectionUrls, type ConnectionUrlsDeps } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
@@ -73,23 +71,15 @@ import {
 import { readStatementStatistics } from './statement-statistics.ts';
 import { TestActionRunner } from './test-actions.ts';
 
-export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDeps {
-  readonly secrets: () => ClusterSecrets;
+export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDeps, ConnectionUrlsDeps {
   readonly settings: Settings;
   readonly installation: PostgresInstallation;
   /** The major version of the PostgreSQL binaries. */
   readonly major: number;
   /** The cluster directory on this machine. */
   readonly directory: string;
-  /**
-   * This machine's certificate, used to connect to servers on other machines. Null if those connections are not
-   * encrypted.
-   */
-  readonly machineTls: TlsFilePaths | null;
   /** Functions that list the certificate files and query the etcd nodes, for the report on resource usage. */
   readonly infrastructureProbes: InfrastructureProbes;
-  /** Returns the address that clients connect to. */
-  readonly routerAddress: () => { readonly host: string; readonly port: number };
   readonly memberPlacement: MemberPlacement;
   /** The one member on this machine, or null if all run here. */
   readonly localMember: MemberId | null;

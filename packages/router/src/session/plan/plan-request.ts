@@ -2,22 +2,21 @@
 // server and a connection for it, and `planSend` then adapts it to that connection.
 
 import { deepStrictEqual } from 'node:assert';
-import { type CheckoutRequest, type CheckoutSession } from '@understudy/core/routing';
+import { type CheckoutSession } from '@understudy/core/routing';
 import { type TransactionStatus } from '@understudy/wire';
 import { type LaneProfile } from '../../lanes/lane-checkout.ts';
 import { type ClientRequest } from '../../requests/client-request.ts';
 import { analyzeRequest } from '../../requests/description/analyze-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
-import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { describeRequestForCheckout } from '../../state/checkout-facts.ts';
 import { type SessionState } from '../../state/session-state.ts';
-import { type LeadingRead } from '../../state/update-transaction.ts';
 import { type CommitTracking, chooseCommitTracking } from './commit-tracking.ts';
 import { decideRoute, type Route, type RouteContext } from './route.ts';
 import {
   findLaneProfile,
   hasBeenQuickAndSmall,
   mayShareExecution,
+  type PlannedRequest,
   type Transport,
   type TransportContext,
 } from './transport.ts';
@@ -31,18 +30,11 @@ export interface PlanContext extends RouteContext, TransportContext {
  * How a request that has not been sent yet reaches a server. A plan holds until the session next waits, unless
  * `ReadDispatcher.takeKeptPlan` returns it.
  */
-export interface RequestPlan extends Transport {
+export interface RequestPlan extends Transport, PlannedRequest {
   readonly kind: 'server';
-  readonly request: ClientRequest;
-  readonly description: RequestDescription;
   readonly route: Extract<Route, { kind: 'read' | 'primary' | 'transaction-replica' }>;
   /** The client's transaction status before the request, if the requests in flight succeed. */
   readonly status: TransactionStatus;
-  /** See `SessionState.classifyRead`. */
-  readonly leadingRead: LeadingRead | null;
-  /** The arguments for `decideCheckout`. */
-  readonly session: CheckoutSession;
-  readonly needs: CheckoutRequest;
   /** When the primary is asked for the transaction's ID, if it runs the request. */
   readonly commitTracking: CommitTracking | null;
   /** True if the router has the whole request, and it is small enough to be sent again. */

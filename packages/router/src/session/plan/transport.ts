@@ -41,18 +41,20 @@ export interface TransportContext {
   readonly sendContext: SendContext;
 }
 
-/** The parts of a read's plan on which its transport depends. */
-interface PlannedRead {
+/** The parts of a request's plan on which the transport of a read depends. */
+export interface PlannedRequest {
   readonly request: ClientRequest;
   readonly description: RequestDescription;
+  /** See `SessionState.classifyRead`. */
   readonly leadingRead: LeadingRead | null;
+  /** The arguments for `decideCheckout`. */
   readonly session: CheckoutSession;
   readonly needs: CheckoutRequest;
 }
 
 /** Returns the lanes on which the read would have the same result as on a connection of its own, or null. */
 export function findLaneProfile(
-  { request, description, leadingRead, session, needs }: PlannedRead,
+  { request, description, leadingRead, session, needs }: PlannedRequest,
   state: SessionState,
   { allowsLanes, sendContext: { catalogLookup } }: TransportContext,
 ): LaneProfile | null {

@@ -9,7 +9,20 @@ const LONG_TIMEOUT_MS = 3_600_000;
 /** The cluster ends the wait for a new replica earlier if the copy does not get on. */
 const COPY_TIMEOUT_MS = 7 * 86_400_000;
 
-export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliOperation {
+/** The optional flags and arguments of these commands. Each command defines some of them. */
+interface Flags {
+  readonly to?: string;
+  readonly member?: string;
+  readonly all?: boolean;
+  readonly acceptDataLoss?: boolean;
+  readonly ignoreArchive?: boolean;
+  readonly split?: boolean;
+  readonly allowDowngrade?: boolean;
+  readonly delay?: string;
+  readonly follows?: string;
+}
+
+export function buildSwitchoverOperation({ to }: Flags): CliOperation {
   return {
     command: 'switchover',
     body: { to },
@@ -19,15 +32,7 @@ export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliO
   };
 }
 
-export function buildFailoverOperation({
-  to,
-  acceptDataLoss = false,
-  ignoreArchive,
-}: {
-  readonly to?: string;
-  readonly acceptDataLoss?: boolean;
-  readonly ignoreArchive?: boolean;
-}): CliOperation {
+export function buildFailoverOperation({ to, acceptDataLoss = false, ignoreArchive }: Flags): CliOperation {
   return {
     command: 'failover',
     body: { to, acceptDataLoss, ignoreArchive },
@@ -44,13 +49,7 @@ export function buildFailoverOperation({
   };
 }
 
-export function buildRestartOperation({
-  member,
-  all,
-}: {
-  readonly member?: string;
-  readonly all?: boolean;
-}): CliOperation {
+export function buildRestartOperation({ member, all }: Flags): CliOperation {
   const serversDescription = member ?? (all ? 'every server, one at a time' : 'the servers whose settings need it');
   return {
     command: 'cluster restart',
@@ -62,7 +61,7 @@ export function buildRestartOperation({
   };
 }
 
-export function buildUpgradeOperation({ allowDowngrade }: { readonly allowDowngrade?: boolean }): CliOperation {
+export function buildUpgradeOperation({ allowDowngrade }: Flags): CliOperation {
   return {
     command: 'cluster upgrade',
     body: { allowDowngrade },
@@ -90,15 +89,7 @@ export function buildMoveMemberOperation({ from, to }: { readonly from: string; 
  * `understudy standby promote`: makes a standby cluster accept writes. With `split`, the standby cluster is promoted
  * even if the cluster that it replicates from still accepts writes.
  */
-export function buildPromoteOperation({
-  acceptDataLoss = false,
-  ignoreArchive,
-  split = false,
-}: {
-  readonly acceptDataLoss?: boolean;
-  readonly ignoreArchive?: boolean;
-  readonly split?: boolean;
-}): CliOperation {
+export function buildPromoteOperation({ acceptDataLoss = false, ignoreArchive, split = false }: Flags): CliOperation {
   return {
     command: 'standby promote',
     body: { acceptDataLoss, ignoreArchive, split },
@@ -142,13 +133,7 @@ export function buildResumeOperation(): CliOperation {
  * `understudy replica add`: adds a replica. For a cascading replica, `follows` is the member from which the new replica
  * streams WAL. Throws `bad-option` for an invalid --delay.
  */
-export function buildAddReplicaOperation({
-  delay,
-  follows,
-}: {
-  readonly delay?: string;
-  readonly follows?: string;
-}): CliOperation {
+export function buildAddReplicaOperation({ delay, follows }: Flags): CliOperation {
   const applyDelayMs = delay === undefined ? undefined : parseDelay(delay);
   return {
     command: 'replica add',
