@@ -161,7 +161,7 @@ function Arrows({ layout, flows }: { readonly layout: DiagramLayout; readonly fl
           <marker
             key={kind}
             id={`head-${kind}`}
-            class={`head head-${kind}`}
+            class={`head flow-${kind}`}
             viewBox="0 0 8 8"
             refX="6"
             refY="4"
@@ -191,7 +191,7 @@ function arrowheadKind(flow: Flow): string {
 function FlowLabel({ flow, maxWidth }: { readonly flow: Flow; readonly maxWidth: number }): JSX.Element {
   return (
     <span
-      class={`flow-label label-${flow.kind} label-${flow.state}`}
+      class={`flow-label flow-${flow.kind} flow-${flow.state}`}
       style={{ ...positionStyle(flow.arrow.labelCenter), maxWidth: `${maxWidth}px` }}
     >
       {flow.label}
