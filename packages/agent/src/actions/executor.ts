@@ -13,6 +13,7 @@ import {
   formatErrorWithDetail,
   type MemberOperation,
   parseReplicaApplicationName,
+  pick,
 } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
 import { explainDeniedAccess, isDiskFullError } from '@understudy/os';
@@ -204,8 +205,8 @@ export class ActionExecutor {
       count,
       retryAtMs: now() + backoffMs(count - 1, MIN_BACKOFF_MS, MAX_BACKOFF_MS),
     });
-    if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
-    if (isRepairAction(action) || action.kind === 'initdb')
+    if (REPAIR_ACTIONS.has(action.kind)) localState.recordRepairOutcome('failed', now());
+    if (REPAIR_ACTIONS.has(action.kind) || action.kind === 'initdb')
       localState.recordFailureMessage(formatErrorWithDetail(error));
     const message = describeFailedAction(action.kind, member, error);
     emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'action-failed', message, {
@@ -238,7 +239,7 @@ export class ActionExecutor {
         await this.#stopReceivingWal(signal);
         return;
       case 'follow':
-        await this.#streamFromMember(action);
+        await this.#streamFrom({ ...pick(action, 'host', 'port', 'applicationName'), slotName: action.slot });
         emit('following', reason, inputs);
         return;
       case 'promote':
@@ -460,16 +461,6 @@ export class ActionExecutor {
       );
   }
 
-  async #streamFromMember(action: Extract<AgentAction, { kind: 'follow' }>): Promise<void> {
-    const upstream: Upstream = {
-      host: action.host,
-      port: action.port,
-      applicationName: action.applicationName,
-      slotName: action.slot,
-    };
-    await this.#streamFrom(upstream);
-  }
-
   /**
    * Streams from the source cluster, which is the external cluster that a standby cluster replicates. The slot is
    * created first, so that the source cluster retains all WAL from this point on.
@@ -526,7 +517,3 @@ const REPAIR_ACTIONS: ReadonlySet<AgentAction['kind']> = new Set([
   'start-isolated',
   'start-primary',
 ]);
-
-function isRepairAction(action: AgentAction): boolean {
-  return REPAIR_ACTIONS.has(action.kind);
-}

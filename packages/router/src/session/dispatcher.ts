@@ -52,7 +52,6 @@ export class RequestDispatcher {
   readonly #schemaChanges: SessionAuditor['schemaChanges'];
   readonly #continuity: SessionContinuity;
   readonly #checkout: SessionCheckout;
-  readonly #sender: RequestSender;
   readonly #primary: PrimaryDispatcher;
   readonly #reads: ReadDispatcher;
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
@@ -80,24 +79,18 @@ export class RequestDispatcher {
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.read !== null);
     const preamble = new SessionPreamble(components);
     this.#checkout = new SessionCheckout(components, preamble);
-    this.#sender = new RequestSender(components, waiter, this.#continuity, preamble);
-    this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, this.#sender, preamble);
+    const sender = new RequestSender(components, waiter, this.#continuity, preamble);
+    this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, sender, preamble);
     this.#reads = new ReadDispatcher(
       components,
       waiter,
       this.#checkout,
-      this.#sender,
+      sender,
       multiplexedReader,
       coalescedReader,
       this.#primary,
     );
-    this.#replicaTransaction = new ReplicaTransactionDispatcher(
-      components,
-      waiter,
-      this.#sender,
-      auditor,
-      this.#primary,
-    );
+    this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, sender, auditor, this.#primary);
   }
 
   /** True if a server is working on a request of this session, on whichever connection. */

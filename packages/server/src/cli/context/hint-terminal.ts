@@ -1,6 +1,7 @@
 // Wraps a terminal so that command hints (commands that a message suggests running next) match how the user invoked the
 // program.
 
+import { pick } from '@understudy/core/cluster';
 import type { CommandContext } from './command-context.ts';
 import { type CliInvocation, rewriteCommandHints } from './command-hints.ts';
 import type { Terminal } from './terminal.ts';
@@ -10,15 +11,11 @@ import type { Terminal } from './terminal.ts';
  * is not changed.
  */
 export function withRewrittenCommandHints(terminal: Terminal, invocation: CliInvocation): Terminal {
-  const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
     out: text => terminal.out(text),
     err: text => terminal.err(rewriteCommandHints(invocation, text)),
     columns: () => terminal.columns(),
-    outIsTty,
-    errIsTty,
-    outColors,
-    errColors,
+    ...pick(terminal, 'outIsTty', 'errIsTty', 'outColors', 'errColors'),
   };
 }
 
