@@ -4,6 +4,7 @@
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
 import { FRAME_HEADER_BYTES, FrameScanner, frontend, MessageReader, readStartupPacket } from '@understudy/wire';
+import { readParse } from '../support/wire-messages.ts';
 import { type Message, printScenario, type Step } from '../twin/scenario.ts';
 
 /** The transcript ends after this many steps. */
@@ -85,7 +86,7 @@ function decodeMessage(frame: Buffer): Message | null {
     case 'Q':
       return { type, sql: frontend.readQuery(frame) };
     case 'P': {
-      const { name, text, parameterTypes } = frontend.readParse(frame);
+      const { name, text, parameterTypes } = readParse(frame);
       return { type, name, sql: text, ...(parameterTypes.length > 0 && { types: parameterTypes }) };
     }
     case 'B':

@@ -1,6 +1,7 @@
 // Encodes the messages of a scenario in PostgreSQL's wire protocol.
 
 import { FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
+import { encodeCopyFail } from '../support/wire-messages.ts';
 import { fillPlaceholders, type Message, type Placeholders } from './scenario.ts';
 
 /** Returns the bytes of a message, with its placeholders replaced. */
@@ -27,7 +28,7 @@ export function encodeMessage(message: Message, names: Placeholders): Buffer {
     case 'd':
       return new MessageWriter().raw(Buffer.from(text(message.text))).frame(FrontendMessageType.copyData);
     case 'f':
-      return frontend.encodeCopyFail(message.text);
+      return encodeCopyFail(message.text);
     case 'c':
       return new MessageWriter().frame(FrontendMessageType.copyDone);
     case 'H':

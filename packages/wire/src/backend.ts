@@ -189,13 +189,6 @@ export function readDataRow(frame: Buffer, start = 0, end: number = frame.length
   return values;
 }
 
-/** Returns the result in a FunctionCallResponse as raw bytes, or null for SQL NULL. */
-export function readFunctionCallResponse(frame: Buffer, start = 0, end: number = frame.length): Buffer | null {
-  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
-  const length = reader.int32();
-  return length < 0 ? null : reader.bytes(length);
-}
-
 /** Returns the columns of a DataRow as raw bytes, with null for SQL NULL. */
 export function readDataRowAsBuffers(frame: Buffer, start = 0, end: number = frame.length): (Buffer | null)[] {
   const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);

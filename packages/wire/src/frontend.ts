@@ -6,13 +6,6 @@ import { allocateFrame, MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
 import { FrontendMessageType } from './types.ts';
 
-export interface ParseMessage {
-  readonly name: string;
-  readonly text: string;
-  /** The parameter type OIDs that the client specified. */
-  readonly parameterTypes: readonly number[];
-}
-
 export interface BindMessageNames {
   readonly portal: string;
   readonly statement: string;
@@ -35,16 +28,6 @@ const bodyReader = (frame: Buffer, start: number, end: number): MessageReader =>
 /** Returns the text of a Query message. */
 export function readQuery(frame: Buffer, start = 0, end: number = frame.length): string {
   return bodyReader(frame, start, end).cstring();
-}
-
-export function readParse(frame: Buffer, start = 0, end: number = frame.length): ParseMessage {
-  const reader = bodyReader(frame, start, end);
-  const name = reader.cstring('latin1');
-  const text = reader.cstring();
-  const count = reader.int16();
-  const parameterTypes: number[] = [];
-  for (let i = 0; i < count; i++) parameterTypes.push(reader.int32());
-  return { name, text, parameterTypes };
 }
 
 export function readBindNames(frame: Buffer, start = 0, end: number = frame.length): BindMessageNames {
@@ -178,10 +161,6 @@ export function encodeSaslInitialResponse(mechanism: string, data: Buffer): Buff
 
 export function encodeSaslResponse(data: Buffer): Buffer {
   return new MessageWriter().raw(data).frame(FrontendMessageType.password);
-}
-
-export function encodeCopyFail(reason: string): Buffer {
-  return new MessageWriter().cstring(reason).frame(FrontendMessageType.copyFail);
 }
 
 export const SYNC: Buffer = new MessageWriter().frame(FrontendMessageType.sync);

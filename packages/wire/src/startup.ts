@@ -114,4 +114,3 @@ export function encodeCancelRequest(key: BackendCancelKey): Buffer {
 }
 
 export const SSL_REQUEST: Buffer = new MessageWriter().int32(SSL_REQUEST_CODE).startupPacket();
-export const GSSENC_REQUEST: Buffer = new MessageWriter().int32(GSSENC_REQUEST_CODE).startupPacket();

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest';
+import { readFunctionCallResponse, readParse } from '../../../test/support/wire-messages.ts';
 import {
   backend,
   deriveScramVerifier,
@@ -46,7 +47,7 @@ const SEEDS: readonly Buffer[] = [
 
 const READERS: readonly ((frame: Buffer) => unknown)[] = [
   frontend.readQuery,
-  frontend.readParse,
+  readParse,
   frontend.readBindNames,
   frontend.readDescribeOrCloseTarget,
   frontend.readExecute,
@@ -57,7 +58,7 @@ const READERS: readonly ((frame: Buffer) => unknown)[] = [
   backend.readParameterStatus,
   backend.readReadyForQuery,
   backend.readDataRow,
-  backend.readFunctionCallResponse,
+  readFunctionCallResponse,
   readErrorFields,
   readStartupPacket,
 ];

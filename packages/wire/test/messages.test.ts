@@ -1,5 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
+import { readParse } from '../../../test/support/wire-messages.ts';
 import {
   backend,
   encodeErrorResponse,
@@ -18,7 +19,7 @@ describe('frontend messages', () => {
     fc.assert(
       fc.property(text, name, name, fc.array(fc.nat()), fc.nat(), (sql, statement, portal, types, maxRows) => {
         expect(frontend.readQuery(frontend.encodeQuery(sql))).toBe(sql);
-        expect(frontend.readParse(frontend.encodeParse(statement, sql, types))).toEqual({
+        expect(readParse(frontend.encodeParse(statement, sql, types))).toEqual({
           name: statement,
           text: sql,
           parameterTypes: types,

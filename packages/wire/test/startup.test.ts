@@ -1,9 +1,9 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
+import { GSSENC_REQUEST } from '../../../test/support/wire-messages.ts';
 import {
   encodeCancelRequest,
   encodeStartupMessage,
-  GSSENC_REQUEST,
   negotiateProtocol,
   ProtocolError,
   readStartupPacket,

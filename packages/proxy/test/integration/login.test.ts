@@ -1,14 +1,7 @@
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { connect } from 'node:net';
-import {
-  backend,
-  encodeStartupMessage,
-  frontend,
-  GSSENC_REQUEST,
-  readErrorFields,
-  SSL_REQUEST,
-} from '@understudy/wire';
+import { backend, encodeStartupMessage, frontend, readErrorFields, SSL_REQUEST } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
@@ -25,6 +18,7 @@ import {
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
+import { GSSENC_REQUEST } from '../../../../test/support/wire-messages.ts';
 
 /** Returns the largest number of received but unread bytes on any connection to this local port. */
 function unreadBytes(port: number): number {

@@ -2,6 +2,7 @@ import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlCl
 import { frontend } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
+import { readParse } from '../../../../test/support/wire-messages.ts';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, QueryTextCache } from '../../src/backend/query-text-cache.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
@@ -164,7 +165,7 @@ describe('QueryTextCache', () => {
 
   it('prepares a statement again with its original parameter types', () => {
     const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', '');
-    expect(frontend.readParse(statement.parseMessage)).toEqual({
+    expect(readParse(statement.parseMessage)).toEqual({
       name: statement.backendStatementName,
       text: 'select $1 as typed',
       parameterTypes: [23],

@@ -1,11 +1,12 @@
 // Transactions that use large objects through the protocol's function calls, as Hibernate's @Lob does on pgJDBC.
 
-import { backend, FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
+import { FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
 import { expect, onTestFinished, test } from 'vitest';
 import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import { readFunctionCallResponse } from '../../../../../test/support/wire-messages.ts';
 import {
   fixture,
   killPrimaryAndFailOver,
@@ -38,9 +39,7 @@ async function openObject(mode: number): Promise<(request: Buffer) => Promise<st
   const send = async (request: Buffer): Promise<string | undefined> => {
     c.send(request);
     const message = (await c.untilReady())[0]!;
-    return message.type === 'V'
-      ? backend.readFunctionCallResponse(message.frame)?.toString()
-      : formatWireMessage(message);
+    return message.type === 'V' ? readFunctionCallResponse(message.frame)?.toString() : formatWireMessage(message);
   };
   await send(frontend.encodeQuery('begin'));
   expect(await send(encodeCall(LO_OPEN, OBJECT, mode))).toBe('0');

@@ -3,6 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import { type ProxyFixture, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import { encodeCopyFail } from '../../../../../test/support/wire-messages.ts';
 import { AUTOCOMMIT_EXCHANGES } from '../support/autocommit-exchanges.ts';
 import { COPY_EXCHANGES } from '../support/copy-exchanges.ts';
 import { COPY_DONE, copyData, type ExchangeStep, type Exchanges, step } from '../support/exchanges.ts';
@@ -11,7 +12,6 @@ import { FAILURE_EXCHANGES } from '../support/failure-exchanges.ts';
 const {
   encodeBind,
   encodeClose,
-  encodeCopyFail,
   encodeDescribe: describeTarget,
   encodeExecute,
   FLUSH,

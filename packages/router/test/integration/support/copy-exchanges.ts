@@ -1,9 +1,10 @@
 // Protocol exchanges that pipeline other messages with a COPY.
 
 import { frontend } from '@understudy/wire';
+import { encodeCopyFail } from '../../../../../test/support/wire-messages.ts';
 import { COPY_DONE, copyData, type Exchanges, step } from './exchanges.ts';
 
-const { encodeBind, encodeCopyFail, encodeExecute, FLUSH, encodeParse, encodeQuery, SYNC } = frontend;
+const { encodeBind, encodeExecute, FLUSH, encodeParse, encodeQuery, SYNC } = frontend;
 const extendedQuery = (text: string): Buffer[] => [encodeParse('', text), encodeBind('', ''), encodeExecute(), SYNC];
 const COUNT = 'select count(*) from c';
 const CREATE_TABLE = step(1, encodeQuery('create temp table c (i int)'));
