@@ -10,7 +10,6 @@ import { getServerKey } from '@understudy/core/routing';
 import {
   CatalogGraph,
   CatalogIndex,
-  type ExtensionFunctions,
   PREPARE_CATALOG_POLLS_SQL,
   READ_CATALOG_ACTIVITY_SQL,
   readCatalogChanges,
