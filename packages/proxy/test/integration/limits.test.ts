@@ -297,6 +297,24 @@ describe('limits of the proxy', () => {
     expect(await usersWithDetails(admin)).toEqual(['visitor']);
   });
 
+  test("PgBouncer's SHOW commands keep the server's error, and get a hint", async () => {
+    const c = await connectClient(fixture);
+    const failureOf = (query: string | { name: string; text: string }) =>
+      c.query(query).catch(({ code, message, hint }) => ({ code, message, hint }));
+    const unrecognized = (name: string, hint?: string) => ({
+      code: '42704',
+      message: `unrecognized configuration parameter "${name}"`,
+      hint: hint && expect.stringContaining(hint),
+    });
+    expect(await failureOf('SHOW POOLS')).toEqual(unrecognized('pools', 'SHOW understudy.pools'));
+    expect(await failureOf('select 1; show stats_totals')).toEqual(unrecognized('stats_totals', 'understudy.stats'));
+    expect(await failureOf({ name: 'a', text: 'show clients' })).toEqual(unrecognized('clients', 'understudy.clients'));
+    expect(await failureOf('show config')).toEqual(unrecognized('config', 'understudy config get'));
+    expect(await failureOf('show nothing_known')).toEqual(unrecognized('nothing_known'));
+    expect(await failureOf('show nothing_known; show pools')).toEqual(unrecognized('nothing_known'));
+    expect(await failureOf('set pools = 1')).toEqual(unrecognized('pools'));
+  });
+
   test('SHOW understudy.clients, servers, pools and stats are tables', async () => {
     const c = await connectClient(fixture, { application_name: 'looker' });
     await c.query('SELECT 1');

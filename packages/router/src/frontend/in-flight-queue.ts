@@ -26,6 +26,7 @@ import {
 import { sameBytes } from '../backend/statement-description.ts';
 import { commitNotReplicatedError, RouterFailure } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
+import { addConsoleHint, UNDEFINED_OBJECT } from '../requests/console-hints.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
@@ -310,9 +311,12 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.#sendWithheld(entry);
     entry.responseStarted = true;
     if (entry.digest !== null) addErrorToDigest(entry.digest, chunk, start, end);
-    const withClientNames = restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
-    if (withClientNames === null) this.#client.addRange(chunk, start, end);
-    else this.#client.add(withClientNames);
+    const rewritten =
+      fields.code === UNDEFINED_OBJECT
+        ? addConsoleHint(fields, entry.request)
+        : restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
+    if (rewritten === null) this.#client.addRange(chunk, start, end);
+    else this.#client.add(rewritten);
   }
 
   /**
