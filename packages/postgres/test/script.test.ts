@@ -56,7 +56,8 @@ describe('meta-commands', () => {
     ['\\c', null],
   ])('%s', (text, database) => expect(parseMetaCommand(text)).toEqual({ kind: 'connect', database }));
 
-  it.each(['\\dt', '\\i other.sql', '\\c shop other_user', '\\c "host=elsewhere"', '\\restrict'])('refuses %s', text =>
-    expect(() => parseMetaCommand(text)).toThrow(text.split(' ')[0]),
+  it.each(['\\df', '\\dt shop.*', '\\i other.sql', '\\c shop other_user', '\\c "host=elsewhere"', '\\restrict'])(
+    'refuses %s',
+    text => expect(() => parseMetaCommand(text)).toThrow(text.split(' ')[0]),
   );
 });

@@ -1,4 +1,4 @@
-// Parses the meta-commands of psql that pg_dump and pg_dumpall write, and `\quit`.
+// Parses the meta-commands of psql that pg_dump and pg_dumpall write, `\quit`, and the simplest forms of `\d`.
 
 import { ScriptError } from './input.ts';
 
@@ -7,6 +7,8 @@ export type MetaCommand =
   | { readonly kind: 'connect'; readonly database: string | null }
   | { readonly kind: 'encoding'; readonly name: string }
   | { readonly kind: 'restrict' | 'unrestrict'; readonly key: string }
+  /** `name` is null to list the tables. */
+  | { readonly kind: 'describe'; readonly name: string | null }
   | { readonly kind: 'quit' };
 
 /** Throws ScriptError for any other command or form. */
@@ -14,9 +16,15 @@ export function parseMetaCommand(text: string): MetaCommand {
   const [, name = '', argument = ''] = /^\\(\S*)\s*(.*)$/s.exec(text.trim())!;
   if (name === 'q' || name === 'quit') return { kind: 'quit' };
   if (name === 'c' || name === 'connect') return { kind: 'connect', database: parseDatabase(argument) };
+  if (name === 'd' || name === 'dt') {
+    const relation = argument.replace(/\s*;$/, '');
+    if (relation !== '' && (name === 'dt' || /^[^"]*[*?]/.test(relation)))
+      throw new ScriptError(`\\${name} with a pattern needs psql`);
+    return { kind: 'describe', name: relation === '' ? null : relation };
+  }
   if (name !== 'restrict' && name !== 'unrestrict' && name !== 'encoding')
     throw new ScriptError(
-      `\\${name} needs psql. The built-in client knows only \\connect, \\encoding, \\restrict, \\unrestrict and \\quit`,
+      `\\${name} needs psql. The built-in client knows only \\d, \\dt, \\connect, \\encoding, \\restrict, \\unrestrict and \\quit`,
     );
   if (!/^[\w-]+$/.test(argument)) throw new ScriptError(`\\${name} needs one word as its argument`);
   return name === 'encoding' ? { kind: 'encoding', name: argument } : { kind: name, key: argument };

@@ -2,7 +2,8 @@
 
 import pg from 'pg';
 import { formatServerMessage, ScriptConnection, type ScriptLogin, type ScriptOutput } from './connection.ts';
-import { fromByteString, ScriptError, type ScriptInput } from './input.ts';
+import { describeRelation, LIST_TABLES } from './describe.ts';
+import { fromByteString, ScriptError, type ScriptInput, toByteString } from './input.ts';
 import { parseMetaCommand } from './meta-commands.ts';
 import { type ScriptItem, StatementSplitter } from './splitter.ts';
 
@@ -72,6 +73,11 @@ export class ScriptSession {
       case 'encoding': {
         const silent = { ...this.#output, onResult: () => undefined };
         await this.#connection.execute(`SET client_encoding = '${command.name}'`, () => input.readCopyData(), silent);
+        return 'continue';
+      }
+      case 'describe': {
+        const sql = command.name === null ? LIST_TABLES : describeRelation(command.name);
+        await this.#connection.execute(toByteString(sql), () => input.readCopyData(), this.#output);
         return 'continue';
       }
       case 'connect': {

@@ -92,7 +92,7 @@ async function runFile(session: ScriptSession, input: ScriptInput, name: string,
 
 /** Ctrl-C cancels the running statement, or discards the one that is being typed. */
 async function runPrompt(session: ScriptSession): Promise<void> {
-  printError('This is the built-in client, not psql. End statements with a semicolon. \\q quits.');
+  printError('This is the built-in client, not psql. End statements with a semicolon. \\dt lists tables, \\q quits.');
   const readline = createInterface({ input: process.stdin, output: process.stdout });
   let [isWaitingForInput, isClosed] = [false, false];
   const prompt = (): void => {
