@@ -8,6 +8,7 @@ import type { MemberId } from '@understudy/core/cluster';
  */
 export type ClusterStartupStep =
   | 'install'
+  | 'release-check'
   | 'restore'
   | 'follow'
   | 'initdb'

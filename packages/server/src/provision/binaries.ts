@@ -113,8 +113,12 @@ export async function findOrInstallPostgres(
           report('done', `using PostgreSQL ${provider.version.text} from ${SOURCE_NAMES[source]}`);
         await check({ account, provider });
         const outdated = describeOutdatedMinor(provider.version);
-        if (outdated !== null) report('warning', outdated);
-        return { account, provider, source };
+        const found = { account, provider, source };
+        if (outdated !== null) {
+          const message = `${outdated}. ${adviseMinorUpdate(found)}`;
+          progress({ kind: 'step', step: 'release-check', state: 'warning', message });
+        }
+        return found;
       } catch (error) {
         if (error instanceof UnfitInstallationError) firstUnfit ??= error;
         else if (provider !== null) throw error;
@@ -127,6 +131,19 @@ export async function findOrInstallPostgres(
   } catch (error) {
     throw toUserError(error, {});
   }
+}
+
+/** Returns how to get a newer minor release than the installation's, without a final period. */
+export function adviseMinorUpdate({ source, account, provider: { version } }: FoundInstallation): string {
+  if (source === 'embedded') return 'Use a newer build, with --provider system or --provider conda';
+  const command = `micromamba update -p ${condaEnvironmentPath(version.major, account)} -c conda-forge postgresql`;
+  const update =
+    source === 'conda' ? `Once conda-forge has a newer one, run \`${command}\`` : 'Update it with your package manager';
+  const alternative =
+    version.major === DEFAULT_MAJOR
+      ? '. For development, a new cluster can use the included release: --provider embedded'
+      : '';
+  return `${update}, then run \`understudy cluster upgrade\`${alternative}`;
 }
 
 /** Returns the sources to try, in order. */

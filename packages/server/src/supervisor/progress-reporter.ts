@@ -84,6 +84,7 @@ function hasStepFailed(step: ClusterStartupStep, { operation, server }: MemberRe
 
 const RUNNING_TEXT: Record<ClusterStartupStep, string> = {
   install: 'installing PostgreSQL',
+  'release-check': 'checking the release of PostgreSQL',
   restore: 'restoring data',
   follow: 'following another server',
   initdb: 'creating a database',
@@ -96,6 +97,7 @@ const RUNNING_TEXT: Record<ClusterStartupStep, string> = {
 
 const DONE_TEXT: Record<ClusterStartupStep, string> = {
   install: 'PostgreSQL installed',
+  'release-check': 'release checked',
   restore: 'data restored',
   follow: 'the other server was taken over',
   initdb: 'database created',

@@ -43,6 +43,7 @@ test('the included release is the newest known one, and a start and `doctor` war
   expect(events).toMatchObject([
     { state: 'warning', message: expect.stringContaining(`${older} is older than ${version.text}`) },
   ]);
+  expect(events).toMatchObject([{ message: expect.stringMatching(/package manager.*understudy cluster upgrade/) }]);
   const input = { flags: { provider: 'system', binDir }, env: {}, cwd: binDir, command: 'doctor', configPath: null };
   const context = { loadedSettings: await loadSettings(input, null), cluster: inspectLocalCluster(testDirectory()) };
   expect(await checkPostgresBinaries(context)).toMatchObject({

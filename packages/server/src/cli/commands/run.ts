@@ -2,6 +2,8 @@
 
 import { once } from 'node:events';
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
+import { hasClusterData } from '../../cluster-dir/directory.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { runConnectedProgram } from '../client/run-program.ts';
 import { stopCluster } from '../client/stop-cluster.ts';
 import { connectToApi, createLocalClient, findRemoteUrl, inspectLocalCluster } from '../client/target.ts';
@@ -22,6 +24,7 @@ export async function run(context: CommandContext, { command, ...options }: RunO
   }
   const directory = await findClusterDirectory(await loadUpSettings(context, options), context.cwd);
   const wasRunning = inspectLocalCluster(directory).supervisorPid !== null;
+  const hidesReleaseCheck = await hasClusterData(clusterPaths(directory));
   const flags = Object.entries(options).flatMap(([name, value]) =>
     typeof value === 'string' ? [`--${name.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}=${value}`] : [],
   );
@@ -30,7 +33,7 @@ export async function run(context: CommandContext, { command, ...options }: RunO
     const terminal = { ...context.terminal, out: () => undefined };
     const interrupt = context.trapInterrupts();
     await Promise.race([
-      up({ ...context, terminal }, { ...options, detach: true }, ['up', ...flags]),
+      up({ ...context, terminal }, { ...options, detach: true, hidesReleaseCheck }, ['up', ...flags]),
       once(interrupt, 'abort'),
     ]);
     if (interrupt.aborted) return EXIT_CODES.error;

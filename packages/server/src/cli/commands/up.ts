@@ -66,7 +66,13 @@ export async function run(
     if (!options.detach) break;
     const { startDetached } = await import('../up/detached.ts');
     try {
-      return await startDetached(path, context, json, buildSupervisorArgs(args, options, origin));
+      return await startDetached(
+        path,
+        context,
+        json,
+        buildSupervisorArgs(args, options, origin),
+        options.hidesReleaseCheck,
+      );
     } catch (error) {
       const isTaken = error instanceof UnderstudyError && error.code === 'already-running';
       if (!isTaken || attempt === MAX_START_ATTEMPTS) throw error;

@@ -7,7 +7,12 @@ import { existsSync } from '@understudy/os/fs';
 import { describeOutdatedMinor } from '@understudy/postgres/install';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
-import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
+import {
+  adviseMinorUpdate,
+  findOrInstallPostgres,
+  planCondaInstall,
+  withRecordedBinaries,
+} from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
 import {
   type DoctorCheck,
@@ -56,7 +61,8 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
         'programs',
         `${installPlan.installer} will install PostgreSQL ${installPlan.major} from conda-forge`,
       );
-    const { provider, source } = await findOrInstallPostgres(settings);
+    const installation = await findOrInstallPostgres(settings);
+    const { provider, source } = installation;
     const message = `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`;
     const outdated = describeOutdatedMinor(provider.version);
     if (source !== 'embedded' || isLoopback(context.cluster.runtime?.router.host ?? settings.host))
@@ -65,7 +71,7 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
         : warningResult(
             'programs',
             `${outdated}; it is in ${provider.binDirectory}`,
-            'Install the newer release, and run `understudy cluster upgrade`.',
+            `${adviseMinorUpdate(installation)}.`,
           );
     return warningResult(
       'programs',

@@ -25,6 +25,8 @@ export interface UpOptions
   readonly forkOf?: string;
   readonly claimArchive?: boolean;
   readonly detach?: boolean;
+  /** Set by `understudy run` for an existing cluster, whose user has seen the warning of an older release. */
+  readonly hidesReleaseCheck?: boolean;
   /** True if this process was started by `up --detach` and reports its progress over IPC. */
   readonly background?: boolean;
 }

@@ -34,6 +34,7 @@ export async function startDetached(
   context: CommandContext,
   json: boolean,
   args: readonly string[] = process.argv.slice(2),
+  hidesReleaseCheck = false,
 ): Promise<ExitCode> {
   const paths = clusterPaths(directory);
   await inspectClusterDirectory(paths);
@@ -43,7 +44,10 @@ export async function startDetached(
   const child = spawnSupervisor(args, logFile);
   let ready: ReadyCluster | null;
   try {
-    ready = await waitUntilHealthy(child, view, logFile);
+    const show: ProgressView['show'] = event => {
+      if (event.step !== 'release-check' || !hidesReleaseCheck) view.show(event);
+    };
+    ready = await waitUntilHealthy(child, show, logFile);
   } catch (error) {
     if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeLogIfNoClusterCreated(paths);
     throw error;
@@ -101,7 +105,11 @@ function spawnSupervisor(commandLine: readonly string[], logFile: string): Child
 }
 
 /** Returns null when an import has begun to follow, because the cluster then waits for the user. */
-function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<ReadyCluster | null> {
+function waitUntilHealthy(
+  child: ChildProcess,
+  show: ProgressView['show'],
+  logFile: string,
+): Promise<ReadyCluster | null> {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(
       () =>
@@ -123,7 +131,7 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
         case 'progress':
           timer.refresh();
           if (message.event.step === 'follow' && message.event.state === 'begin') return settle(() => resolve(null));
-          return view.show(message.event);
+          return show(message.event);
         case 'healthy':
           return settle(() => resolve(message));
         case 'failed':
