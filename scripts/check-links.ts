@@ -8,6 +8,8 @@ import { findAnchors, findLinks } from './markdown.ts';
 import { listProjectFiles } from './project-files.ts';
 
 const INDEX = 'docs/index.md';
+/** The published README links to this copy, which exists only after packing. */
+const PACKED_DOCS = 'packages/server/dist/docs/';
 const read = (file: string): string => readFileSync(file, 'utf8');
 
 /** Returns what a file refers to, as `PATH` or `PATH#ANCHOR` from the repository's root. */
@@ -15,7 +17,8 @@ function findTargets(file: string): string[] {
   if (!file.endsWith('.md')) return read(file).match(/\bdocs\/[\w/-]+\.md(#[\w-]+)?/g) ?? [];
   return findLinks(read(file))
     .filter(({ target }) => !/^\w+:/.test(target))
-    .map(({ target }) => (target.startsWith('#') ? file + target : join(dirname(file), target)));
+    .map(({ target }) => (target.startsWith('#') ? file + target : join(dirname(file), target)))
+    .map(target => target.replace(PACKED_DOCS, 'docs/'));
 }
 
 function exists(target: string): boolean {

@@ -39,7 +39,7 @@ jobs:
           npm pkg set -w packages/server repository.type=git \
             "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
           # The published README links to the documentation of its own version.
-          sed -i "s|](\.\./\.\./|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/|g" packages/server/README.md
+          sed -i "s|](dist/docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" packages/server/README.md
           node scripts/pack.mjs understudy-packages
           docker build -f packaging/docker/Dockerfile -t "$IMAGE:$VERSION" .
           test "$(docker run --rm --entrypoint understudy "$IMAGE:$VERSION" --version)" = "$VERSION"
