@@ -22,5 +22,5 @@ function run(command, args) {
   if (status !== 0) process.exit(1);
 }
 
-run(process.execPath, [join(root, 'scripts/prepare.mjs')]);
+run(process.execPath, [join(root, 'scripts/prepare.mjs'), '--without-tools']);
 run('npm', ['pack', '--silent', '-w', 'packages/server', '--pack-destination', directory]);

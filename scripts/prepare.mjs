@@ -106,12 +106,13 @@ function hashSources(...directories) {
 const lock = createHash('sha256')
   .update(readFileSync(join(root, 'package-lock.json')))
   .digest('hex');
-// Linters, test runners and type checks take most of the time, and are not needed just to start a cluster.
-const isForStart = process.env.npm_lifecycle_event === 'prestart';
+// Linters, test runners and type checks take most of the time, and are not needed just to start a cluster or
+// to pack the package.
+const needsNoTools = process.env.npm_lifecycle_event === 'prestart' || process.argv.includes('--without-tools');
 const withoutTools = `${lock} without tools`;
-if (readStamp('installed') !== lock && !(isForStart && readStamp('installed') === withoutTools)) {
+if (readStamp('installed') !== lock && !(needsNoTools && readStamp('installed') === withoutTools)) {
   // Those tools are the root package's dependencies. The workspaces have what the build needs.
-  const omitsTools = isForStart && !existsSync(join(root, 'node_modules', 'vitest'));
+  const omitsTools = needsNoTools && !existsSync(join(root, 'node_modules', 'vitest'));
   const options = ['--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error'];
   // `npm ci` is avoided because it rejects a lock file that lacks another platform's optional package, and registries
   // do not always have those.
@@ -131,7 +132,7 @@ if (
   packages.some(name => !existsSync(join(root, 'packages', name, 'dist'))) ||
   !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
 ) {
-  const check = isForStart ? ['--noCheck'] : [];
+  const check = needsNoTools ? ['--noCheck'] : [];
   run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);
   run('Bundling the programs', process.execPath, [join(root, 'packages/server/build.mjs')]);
   writeStamp('built', code);

@@ -66,7 +66,9 @@ it('installs the package, loads a dump and survives a failover as the guide says
       if (file === SHARED_TEST) for (let i = 1; i < PARALLEL_FILES; i++) save(file.replace('.', `-${i}.`), text);
       if (language !== 'sh') continue;
       const inCheckout = { cwd: ROOT, env: { PACKAGES: packages }, timeoutMs: asUser.timeoutMs };
-      const result = await run('sh', ['-ec', text], text.startsWith('npm pack') ? inCheckout : asUser);
+      // The user may be unable to enter the checkout, so the tarball goes elsewhere.
+      const script = text.replace(/ understudy-packages$/m, ' "$PACKAGES"');
+      const result = await run('sh', ['-ec', script], text.startsWith('node scripts/pack.mjs') ? inCheckout : asUser);
       expectSuccess(result);
       output += result.stdout + result.stderr;
     }
