@@ -74,7 +74,7 @@ test('the README gets its figure once reads and writes are measured', () => {
   const scaling = [{ replicas: 4, understudy: [9], pgbouncer: [2] }];
   const visits = [1.2, 1.4, 1.6].map(median => ({ title: '', pgbouncerMs: 1, median, tail: 2, replicaShare: 1 }));
   expect(replaceResults(readme, formatSummary({ ...EMPTY, scaling, visits, workloads: [mixed, tpcb] })!)).toMatch(
-    /4.5 times with 4 replicas.* 1.50 times, .* 0.50 times.* 1.2 times as long .* 1.6 times beside/s,
+    /4 replicas \| 4.5 ×.*machine \| 1.50 ×.*TPC-B \| 0.50 ×.* 1.2 times as long .* 1.6 times beside/s,
   );
 });
 

@@ -72,15 +72,17 @@ export function formatSummary({ workloads, scaling, visits }: Results): string |
     const result = workloads.find(workload => workload.id === id);
     return result && ratioToPeer(result, 'pgbouncer')?.median.toFixed(2);
   });
-  const gains = scaling.map(
-    row => `${ratioOfRounds(row.understudy, row.pgbouncer)?.median.toFixed(1)} times with ${row.replicas}`,
-  );
+  const gains = scaling.map(({ replicas, understudy, pgbouncer }) => {
+    const ratio = ratioOfRounds(understudy, pgbouncer)?.median.toFixed(1);
+    return `| Equal machines, ${replicas} replica${replicas === 1 ? '' : 's'} | ${ratio} × |\n`;
+  });
   const [quiet, , busy] = visits.map(visit => visit.median.toFixed(1));
   if (busy === undefined || mixed === undefined || tpcb === undefined || gains.length === 0) return null;
   return (
-    '**Throughput** of a blog that mostly reads, beside one server behind PgBouncer. If each server and the router have\n' +
-    `a machine of the same size: ${gains.join(', ')} replicas.\n` +
-    `If all share one machine: ${mixed} times, and ${tpcb} times for the writes of TPC-B.\n\n` +
+    '**Throughput** of a blog that mostly reads, as a multiple of one server behind PgBouncer. "Equal machines" means that\n' +
+    'each server and the router have one of the same size.\n\n' +
+    `| Setup | Throughput |\n| --- | ---: |\n${gains.join('')}` +
+    `| One shared machine | ${mixed} × |\n| One shared machine, the writes of TPC-B | ${tpcb} × |\n\n` +
     `**Latency:** ten fresh reads in a row take ${quiet} times as long as through PgBouncer, and ${busy} times beside 200\n` +
     'commits a second. Both reach the servers over TCP ([performance](docs/performance.md), `npm run bench`).'
   );
