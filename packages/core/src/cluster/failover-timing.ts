@@ -34,11 +34,14 @@ export interface FailoverTiming {
 /**
  * Returns the timing of the change of primary that began a term. The record's times come from the clocks of several
  * members, so a phase that seems to end before it began lasts 0 ms. A term that began without an election, such as
- * the first one or that of a restore, has no phases.
+ * the first one or that of a restore, has no phases. Neither has one whose end precedes an earlier step: a clock was
+ * set back, so the duration is unknown.
  */
 export function computeFailoverTiming(record: TermRecord): FailoverTiming {
   const startedAtMs = Math.round(record.raisedAtMs - (record.detectMs ?? 0));
-  if (record.detectMs === null) return { startedAtMs, phases: [], totalMs: null };
+  const latestStepMs = Math.max(record.raisedAtMs, record.electedAtMs, record.promotedAtMs ?? 0);
+  const isOutOfOrder = record.establishedAtMs !== null && record.establishedAtMs < latestStepMs;
+  if (record.detectMs === null || isOutOfOrder) return { startedAtMs, phases: [], totalMs: null };
   const ends = [
     [record.trigger === 'switchover' ? 'shutdown' : 'detection', record.raisedAtMs],
     ['election', record.electedAtMs],

@@ -100,7 +100,7 @@ export interface TermRecord {
   readonly cause?: string | undefined;
   /** True if the election proved that the new primary has every acknowledged commit. */
   readonly isLossless?: boolean | undefined;
-  /** How long it took to detect the failure, or to shut down for a switchover. Null if no time was recorded. */
+  /** How long it took to detect the failure, or to shut down for a switchover. Null if the term has no timing. */
   readonly detectMs: number | null;
   /** When the term was proposed. */
   readonly raisedAtMs: number;

@@ -30,6 +30,14 @@ test.each<[string, Partial<TermRecord>, number, string, number | null]>([
   ['a clock that is behind', { electedAtMs: 1900 }, 1988, 'detection 12, election 0, promotion 150, catch-up 30', 192],
   ['a clock that is ahead', { electedAtMs: 2160 }, 1988, 'detection 12, election 160, promotion 0, catch-up 20', 192],
   [
+    'a clock that is set back before the election',
+    { electedAtMs: 50, promotedAtMs: 150, establishedAtMs: 180 },
+    1988,
+    '',
+    null,
+  ],
+  ['a clock that is set back after the promotion', { establishedAtMs: 2100 }, 1988, '', null],
+  [
     'fractions of a millisecond',
     { electedAtMs: 2050.4, promotedAtMs: 2150.8, establishedAtMs: 2181.2 },
     1988,
@@ -48,6 +56,7 @@ test.each<[string, Partial<TermRecord>, number, string, number | null]>([
 test.each<[string, Partial<TermRecord>, string]>([
   ['a complete failover', {}, `Done. ${SENTENCE}`],
   ['an incomplete one', { establishedAtMs: null }, 'Done.'],
+  ['a jump of the clock', { detectMs: 0, electedAtMs: 50, promotedAtMs: 150, establishedAtMs: 180 }, 'Done.'],
   ['the first primary', { trigger: 'bootstrap', detectMs: null }, 'Done.'],
   ['another term', { term: 1 }, 'Done.'],
 ])('the message after %s', (_name, change, expected) => {

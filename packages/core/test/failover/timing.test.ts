@@ -1,10 +1,12 @@
 import { describe, expect, it } from 'vitest';
 import type { ServerReport } from '../../src/cluster/index.ts';
 import { decideNextActions, isRepeatedFault } from '../../src/failover/index.ts';
+import { decideAsRunningPrimary } from '../../src/failover/primary/running-primary.ts';
 import {
   buildState,
   buildView,
   DEFAULT_RULE,
+  healthyReports,
   NOW_MS,
   primary,
   replica,
@@ -206,3 +208,34 @@ describe('cloning a replica again', () => {
     ).toEqual(['clone']);
   });
 });
+
+it.each([
+  ['agree', 300, 200, 12],
+  ['differ, because the wall clock jumped forward', 3_600_300, 200, null],
+  ['differ, because the wall clock jumped back', 300, 20_000, null],
+  ['differ, because the agent started during the election', 3_600_300, 0, 12],
+])(
+  'the timing of a failover when the wall clock and the monotonic clock %s',
+  (_name, wallMs, monotonicMs, detectMs) => {
+    const server = primary();
+    const view = buildView({ self: 'n1', reports: healthyReports({ n1: server }) });
+    const rule = { ...DEFAULT_RULE, established: false };
+    const [term, atMs, trigger] = [rule.term, view.wallMs - wallMs, 'primary-exited'] as const;
+    const times = { detectMs: 12, raisedAtMs: atMs, electedAtMs: atMs, promotedAtMs: null, establishedAtMs: null };
+    const state = {
+      ...view.state,
+      rule,
+      proposal: { term, by: 'n1', trigger, atMs, noticedMs: 12 },
+      history: [{ term, primary: 'n1', timeline: rule.timeline, trigger, reason: '', lostBytes: 0, ...times }],
+    };
+    const local = {
+      ...view.local,
+      startedAtMs: monotonicMs === 0 ? NOW_MS : NOW_MS - 60_000,
+      observed: { ...view.local.observed, proposalAtMs: NOW_MS - monotonicMs },
+      startupBarrier: { term, barrierLsn: 0n, confirmed: false, recordedAtWallMs: view.wallMs },
+    };
+    expect(decideAsRunningPrimary({ ...view, state, local }, rule, server, NOW_MS)).toMatchObject([
+      { action: { nextState: { history: [{ detectMs, establishedAtMs: view.wallMs }] } } },
+    ]);
+  },
+);

@@ -74,11 +74,7 @@ function confirmEarlierCommits(
   if (!rule.established) {
     const reason = `${rule.primary} accepts writes: enough synchronous standbys have flushed the start of its timeline.`;
     return [
-      createStateChangeDecision(
-        buildEstablishedState(view.state, rule, barrier.recordedAtWallMs, view.wallMs),
-        reason,
-        inputs,
-      ),
+      createStateChangeDecision(buildEstablishedState(view, rule, barrier.recordedAtWallMs, nowMs), reason, inputs),
     ];
   }
   if (barrier.confirmed || awaitsIndexRebuild(view.state, getMemberReport(view, view.self))) return null;
@@ -91,14 +87,25 @@ function confirmEarlierCommits(
   ];
 }
 
-function buildEstablishedState(
-  state: ClusterState,
-  rule: QuorumRule,
-  promotedAtMs: number,
-  wallMs: number,
-): ClusterState {
+/** The agent learns of a proposal a little late, and the clock of the member that made it differs a little. */
+const CLOCK_TOLERANCE_MS = 5000;
+
+/**
+ * True if the wall clocks and this agent's monotonic clock disagree on the time since the term was proposed. An agent
+ * that started at about that time or later has not measured it.
+ */
+function hasClockJumped({ state: { proposal }, local, wallMs }: AgentView, term: number, nowMs: number): boolean {
+  const seenAtMs = local.observed.proposalAtMs;
+  if (proposal?.term !== term || seenAtMs - local.startedAtMs < CLOCK_TOLERANCE_MS) return false;
+  return Math.abs(wallMs - proposal.atMs - (nowMs - seenAtMs)) > CLOCK_TOLERANCE_MS;
+}
+
+function buildEstablishedState(view: AgentView, rule: QuorumRule, promotedAtMs: number, nowMs: number): ClusterState {
+  const { state, wallMs } = view;
+  // A record without `detectMs` has no timing, which is better than a wrong one.
+  const untimed = hasClockJumped(view, rule.term, nowMs) && { detectMs: null };
   const history = state.history.map(record =>
-    record.term === rule.term ? { ...record, promotedAtMs, establishedAtMs: wallMs } : record,
+    record.term === rule.term ? { ...record, promotedAtMs, establishedAtMs: wallMs, ...untimed } : record,
   );
   const { slotHandover: _completed, ...rest } = state;
   return { ...rest, rule: { ...rule, established: true, before: [] }, history };
