@@ -57,6 +57,14 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     await page.close();
   });
 
+  it('does not deny changes of the primary while their history is loading', async () => {
+    const { page } = await dashboard.open();
+    await page.route(/\/history/, () => undefined);
+    await page.reload();
+    expect(await page.locator('.elections .empty').textContent()).toBe('Loading…');
+    await page.close();
+  });
+
   it('fills the cards of the charts on a laptop', async () => {
     const { page } = await dashboard.open({ width: 1366, scheme: 'light' });
     await page.locator('.supplies dt').first().waitFor();

@@ -112,7 +112,7 @@ function markDisconnected(error: unknown): void {
  * failed request is repeated, and responses cannot overtake each other.
  */
 async function refreshHistory(term: number): Promise<void> {
-  const newest = store.termHistory.value.at(-1);
+  const newest = store.termHistory.value?.at(-1);
   if (newest?.term === term && isChangeComplete(newest)) return;
   const response = await fetchTermHistory().catch(() => null);
   if (response) store.termHistory.value = response.terms;

@@ -28,13 +28,14 @@ export const connectionState: Signal<ConnectionState> = signal<ConnectionState>(
 export const chartSamples: Signal<readonly ChartSample[]> = signal<readonly ChartSample[]>([]);
 export const clusterEvents: Signal<readonly ClusterEvent[]> = signal<readonly ClusterEvent[]>([]);
 /** One record per term (a numbered period with one primary), oldest first. */
-export const termHistory: Signal<readonly TimedTermRecord[]> = signal<readonly TimedTermRecord[]>([]);
+/** Null until the first response. */
+export const termHistory: Signal<readonly TimedTermRecord[] | null> = signal<readonly TimedTermRecord[] | null>(null);
 export const apiToken: Signal<string | null> = signal(null);
 export const activeDialog: Signal<DialogState> = signal<DialogState>({ kind: 'none' });
 export const eventFilter: Signal<EventFilter> = signal<EventFilter>({ group: 'all', text: '' });
 
 export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
-  buildElections(clusterEvents.value, termHistory.value),
+  buildElections(clusterEvents.value, termHistory.value ?? []),
 );
 export const latestChartSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
 

@@ -4,7 +4,7 @@ import type { FailoverPhaseName } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import { type Election, electionDurationMs } from '../model/elections.ts';
 import { formatBytes, formatTimeOfDay } from '../model/format.ts';
-import { elections } from '../state/store.ts';
+import { elections, termHistory } from '../state/store.ts';
 
 const PHASE_DESCRIPTIONS: Readonly<Record<FailoverPhaseName, string>> = {
   detection: 'From the first sign of the failure until the election starts',
@@ -26,7 +26,9 @@ export function ElectionsPanel(): JSX.Element {
         <h2 id="elections-title">Changes of the primary</h2>
       </header>
       {shown.length === 0 ? (
-        <p class="empty">None is known. Choose “Make primary” on a replica to see one.</p>
+        <p class="empty">
+          {termHistory.value === null ? 'Loading…' : 'None yet. Choose “Make primary” on a replica to see one.'}
+        </p>
       ) : (
         <ol tabIndex={0} aria-label="Changes of the primary, newest first">
           {shown.map((election, i) => (
