@@ -78,7 +78,7 @@ function LockButton(): JSX.Element {
         class="button button-lock"
         onClick={() => (activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null })}
       >
-        <Icon name="lock" /> Read-only
+        <Icon name="lock" /> Unlock page
       </button>
     );
   }

@@ -126,7 +126,7 @@ function StageLags({ member, status }: MemberProps): JSX.Element {
       {stages.map(stage => (
         <div key={stage.name} class={stage.name === slowestStage ? 'slow' : undefined} title={describeStage(stage)}>
           <dt>{stage.name}</dt>
-          <dd>{stage.bytes === null ? '–' : stage.bytes === 0 ? 'all' : `${formatBytes(stage.bytes)} behind`}</dd>
+          <dd>{stage.bytes === null ? '–' : stage.bytes === 0 ? 'no lag' : `${formatBytes(stage.bytes)} behind`}</dd>
         </div>
       ))}
     </dl>

@@ -5,7 +5,7 @@ const GROUPS = {
   check: 'Check the data',
   error: 'Clients got an error, and must try again',
   unnoticed: 'Clients noticed only a delay',
-  retried: 'Retried by the router, with success unless errors are listed before',
+  retried: 'The router tried again',
 } as const;
 
 /**
@@ -24,7 +24,7 @@ const OUTCOME_LABELS = {
   'commit-committed': ['unnoticed', 'COMMIT', 'had reached the new primary, and succeeded'],
   'carried-over': ['unnoticed', 'open transaction', 'continued on the new primary'],
   'commit-rolled-back': ['retried', 'transaction', 'whose COMMIT had not taken effect'],
-  lost: ['retried', 'statement', 'that had got no answer'],
+  lost: ['retried', 'statement', 'whose answer was lost'],
 } as const;
 
 type Outcome = keyof typeof OUTCOME_LABELS;

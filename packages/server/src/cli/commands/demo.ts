@@ -119,11 +119,6 @@ async function playChapter(
   };
   const paragraph = (text: string): string => `${wrapText(text, Math.min(terminal.columns(), 90)).join('\n')}\n`;
   print(`\n${bold(chapter.title)}\n${paragraph(chapter.idea)}`);
-  for (const { glossaryKey } of splitAtGlossaryTerms(chapter.idea, explainedTerms)) {
-    if (glossaryKey === null) continue;
-    explainedTerms.add(glossaryKey);
-    print(`  ${dim(`${glossaryKey}: ${GLOSSARY[glossaryKey]}`)}\n`);
-  }
   print(`${paragraph(chapter.doing)}`);
   const input = await ask?.('Enter plays this chapter, s skips it, q ends the tour. ');
   if (input === null || input === 'q') return 'quit';
@@ -136,6 +131,12 @@ async function playChapter(
   const labelWidth = Math.max(0, ...chapterResult.findings.map(({ label }) => label.length));
   for (const { label, value } of chapterResult.findings) print(`  ${bold(label.padEnd(labelWidth))}  ${value}\n`);
   if (chapterResult.conclusion !== null) print(`\n${paragraph(chapterResult.conclusion)}`);
+  // The definitions follow the results, so that a chapter begins with something to watch.
+  for (const { glossaryKey } of splitAtGlossaryTerms(chapter.idea, explainedTerms)) {
+    if (glossaryKey === null) continue;
+    explainedTerms.add(glossaryKey);
+    print(`  ${dim(`${glossaryKey}: ${GLOSSARY[glossaryKey]}`)}\n`);
+  }
   print(`\n${paragraph(`Question: ${chapterResult.question}`)}`);
   for (const [i, choice] of chapterResult.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
   const answerInput = await ask?.(`Your answer, 1 to ${chapterResult.choices.length} (Enter shows it): `);

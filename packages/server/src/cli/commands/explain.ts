@@ -137,12 +137,13 @@ function formatDestination({ demand, servers }: Route): string {
 }
 
 function formatExplanation(explanation: RouteExplanation): string {
-  const { demand, reason, advice, textOnly, inTransaction, unknownFunctions, elsewhere } = explanation;
+  const { demand, code, reason, advice, textOnly, inTransaction, unknownFunctions, elsewhere } = explanation;
   const lines: (readonly [label: string, text: string | false])[] = [
     ['text only', textOnly !== null && `no router was asked: ${textOnly}`],
     ['', textOnly !== null && 'Views, functions, policies, settings and lag can change the real route.'],
     [textOnly === null ? 'goes to' : 'may go to', formatDestination(explanation)],
-    ['why', reason],
+    // The description of `fresh-replica` would repeat the destination.
+    ['why', code === 'fresh-replica' ? 'the router classifies the statement as a read' : reason],
     ['source', demand === 'none' && elsewhere !== null && elsewhere],
     ['advice', advice !== '' && advice],
     [

@@ -23,7 +23,7 @@ const PRIMARY_ALARMS = {
     problem: 'The failover is taking long: it waits for {missing}, where the latest commits may be.',
     effect: NO_PRIMARY as string,
     remedy:
-      'Nothing yet: the failover continues when they answer, for example after crash recovery. `understudy status` shows what they are doing.',
+      'Wait. The failover continues when those servers answer, for example after crash recovery. `understudy status` shows what they are doing.',
     cleared: PRIMARY_BACK as string,
   },
   'needs-accept-data-loss': {
