@@ -1,5 +1,5 @@
-// Generates the reference pages from the code: errors, events, alarms, settings, commands, metrics and read reasons.
-// It also generates the JSON schemas of the API's responses.
+// Generates the reference pages from the code: errors, events, alarms, settings, commands, metrics, read reasons
+// and SHOW tables. It also generates the JSON schemas of the API's responses.
 // Usage: npm run docs -- reference
 
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -15,11 +15,19 @@ import {
   isServiceSetting,
   isVerboseEvent,
 } from '@understudy/core/cluster';
-import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
+import {
+  describeRouteReason,
+  getRouteAdvice,
+  listPrimaryReadReasons,
+  ROUTER_COUNTERS,
+  routeReason,
+} from '@understudy/core/routing';
 import { describeSettings } from '@understudy/core/schemas';
 import { KNOWN_DEFECTS } from '@understudy/postgres/install';
 import type { Command, Option } from 'commander';
 import { createGenerator } from 'ts-json-schema-generator';
+import { CLIENT_COLUMNS } from '../packages/proxy/src/admin/clients-table.ts';
+import { ADMIN_COLUMNS } from '../packages/proxy/src/admin/tables.ts';
 import { httpStatusForError } from '../packages/server/src/api/errors.ts';
 import {
   getMetricSpec,
@@ -50,6 +58,7 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['reference/cli.md', cliPage()],
     ['reference/metrics.md', metricsPage()],
     ['reference/read-reasons.md', readReasonsPage()],
+    ['reference/show.md', showPage()],
     ['compatibility.md', replaceSection('compatibility.md', 'what differs', differences())],
     ['operating/postgresql.md', replaceSection('operating/postgresql.md', 'known defects', knownDefects())],
     ['operating/forms.md', replaceSection('operating/forms.md', 'events by forms', renderFormsTable())],
@@ -234,6 +243,33 @@ function readReasonsPage(): string {
     getRouteAdvice(code).replace(/\/\*.*\*\//, '`$&`'),
   ]);
   return page('Reasons for reads on the primary', introduction, table(['Code', 'Meaning', 'What to change'], rows));
+}
+
+function showPage(): string {
+  const introduction = [
+    'The router answers these statements on any connection. Each must be sent alone, and all values are text.',
+    'Except for `clients`, a table covers one proxy. A role sees [only some details](../security.md#what-clients-can-see-and-hold) of other roles.',
+  ].join('\n');
+  const counters = Object.values(ROUTER_COUNTERS).map(({ stat }) => stat);
+  const columns = { clients: CLIENT_COLUMNS, ...ADMIN_COLUMNS };
+  const descriptions: Record<keyof typeof columns, string> = {
+    clients:
+      'One row for [each client](../operating/clients.md#reading-the-list). Columns that end in `_s` are ages in seconds. `backends` are the server processes that the client holds, as `MEMBER/PID`. `blocked_by` and `blocks` are the IDs of other clients.',
+    pools:
+      'One row for each [pool](../pooling.md#pools). `role` is `primary` or `replica`. `idle` counts connections, and `waiting` counts clients.',
+    servers: 'One row for each server, with the reads that it has answered since the proxy started.',
+    stats: `Counters since the proxy started, most of which are also [metrics](metrics.md): ${formatNames(['writes', 'reads.MEMBER', ...counters, 'holds', 'holds.CAUSE', 'retries.CAUSE', 'waits.REASON'])}. \`floors.asked\` counts the queries for the primary's WAL position.`,
+    reads:
+      "One row for each [reason](read-reasons.md) of a read's route. `percent` refers to the last minute. The last four columns describe one such statement.",
+  };
+  const sections = (Object.keys(columns) as (keyof typeof columns)[]).map(
+    name => `## SHOW understudy.${name}\n\n${descriptions[name]}\n\nColumns: ${formatNames(columns[name])}.`,
+  );
+  return page('SHOW tables', introduction, [sections.join('\n\n')]);
+}
+
+function formatNames(names: readonly string[]): string {
+  return names.map(name => `\`${name}\``).join(', ');
 }
 
 /** The commands are only inspected, never run, so they need no real context. */

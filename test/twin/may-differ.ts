@@ -322,6 +322,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: "`SHOW POOLS` and similar commands of PgBouncer's console",
+    how: 'The error has a hint that names [the equivalent](from-pgbouncer.md#commands).',
+    why: 'A user of PgBouncer tries these first.',
+    allows: null,
+  },
+  {
     what: 'Error context',
     how: 'A function name may or may not be schema-qualified, regardless of the search path.',
     why: 'The server records the name when the function first runs on the connection, possibly for another client.',

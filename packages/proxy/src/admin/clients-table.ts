@@ -38,12 +38,13 @@ const COLUMNS: Readonly<Record<string, (session: SessionActivity) => string | nu
   worker: each => each.worker?.toString() ?? null,
   pinned_by: each => each.pins.join(', '),
 };
-const [NAMES, CELLS] = [Object.keys(COLUMNS), Object.values(COLUMNS)];
+export const CLIENT_COLUMNS: readonly string[] = Object.keys(COLUMNS);
+const CELLS = Object.values(COLUMNS);
 
 function formatGroup({ application, address, clients, ...counts }: ClientGroup): (string | null)[] {
   const state = `${clients} clients: ${counts.active} active, ${counts.idleInTransaction} idle in transaction, ${counts.pinned} pinned`;
   const cells: Record<string, string> = { application_name: application, from: address, state };
-  return NAMES.map(name => cells[name] ?? null);
+  return CLIENT_COLUMNS.map(name => cells[name] ?? null);
 }
 
 /** Has only the sessions whose role `maySee` accepts. Other clients are served between the pages of rows. */
@@ -61,5 +62,5 @@ export async function formatClientsTable(
     messages.push(Buffer.concat(page.map(session => backend.encodeDataRow(CELLS.map(cell => cell(session))))));
   }
   const rows = total > MAX_CLIENTS_WITHOUT_COUNTS ? groups.map(formatGroup) : [];
-  return { columns: NAMES, rows, messages, tag: 'SHOW' };
+  return { columns: CLIENT_COLUMNS, rows, messages, tag: 'SHOW' };
 }

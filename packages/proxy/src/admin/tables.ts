@@ -31,6 +31,25 @@ export interface AdminRowByTable {
 /** The tables that have the rows of one proxy. */
 export type WorkerTableName = keyof AdminRowByTable;
 
+export const ADMIN_COLUMNS: Readonly<Record<WorkerTableName, readonly string[]>> = {
+  pools: ['member', 'role', 'user', 'database', 'connections', 'idle', 'waiting'],
+  servers: ['member', 'role', 'address', 'timeline', 'reads'],
+  stats: ['name', 'value'],
+  reads: [
+    'role',
+    'reason',
+    'last_minute',
+    'percent',
+    'total',
+    'description',
+    'advice',
+    'example',
+    'detail',
+    'database',
+    'user',
+  ],
+};
+
 /** Functions that produce one worker's rows for each table on demand. */
 export type AdminRowProviders = { readonly [T in WorkerTableName]: () => Iterable<AdminRowByTable[T]> };
 
@@ -49,7 +68,7 @@ export function formatAdminTable(
   switch (table) {
     case 'servers':
       return toShowResult(
-        ['member', 'role', 'address', 'timeline', 'reads'],
+        ADMIN_COLUMNS.servers,
         mergeByKey(
           (rowsByWorker as readonly ServerTableRow[][]).flat(),
           s => `${s.role} ${s.member}`,
@@ -58,7 +77,7 @@ export function formatAdminTable(
       );
     case 'pools':
       return toShowResult(
-        ['member', 'role', 'user', 'database', 'connections', 'idle', 'waiting'],
+        ADMIN_COLUMNS.pools,
         mergeByKey((rowsByWorker as readonly PoolStatsRow[][]).flat(), poolKey, (a, b) => ({
           ...a,
           connections: a.connections + b.connections,
@@ -75,7 +94,7 @@ export function formatAdminTable(
       );
     case 'stats':
       return toShowResult(
-        ['name', 'value'],
+        ADMIN_COLUMNS.stats,
         mergeByKey(
           (rowsByWorker as readonly AdminRowByTable['stats'][][]).flat(),
           ([name]) => name,
@@ -110,8 +129,7 @@ function formatReadsTable(
         ? [null, null, null, null]
         : detailsOf(example.user, [example.statement, example.detail, example.database, example.user])),
     ]);
-  const countColumns = ['role', 'reason', 'last_minute', 'percent', 'total'];
-  return toShowResult([...countColumns, 'description', 'advice', 'example', 'detail', 'database', 'user'], rows);
+  return toShowResult(ADMIN_COLUMNS.reads, rows);
 }
 
 const poolKey = ({ server, role, user, database }: PoolStatsRow): string =>
