@@ -100,22 +100,19 @@ function replaceSection(name: string, marker: string, lines: readonly string[]):
   return `${page.slice(0, before)}${begin}\n\n${lines.join('\n')}\n\n${page.slice(after)}`;
 }
 
-/** Returns the table of differences from plain PostgreSQL that the differential test allows or never exercises. */
+/** Returns the differences from plain PostgreSQL that the differential test allows or never exercises. */
 function differences(): readonly string[] {
-  const silentRows = MAY_DIFFER.flatMap(({ what, how, silent }) =>
-    silent ? [[what, how, silent.harms, silent.remedy]] : [],
+  const silentOnes = MAY_DIFFER.flatMap(({ what, how, silent }) =>
+    silent ? `#### ${what}\n\n${how}\n\n**At risk:** ${silent.harms}\n\n**Remedy:** ${silent.remedy}.\n` : [],
   );
-  const otherRows = MAY_DIFFER.flatMap(({ what, how, silent }) => (silent ? [] : [[what, how]]));
-  const columns = ['What', 'Through the router'];
-  return [
-    `### Another result, setting or lock, without an error (${silentRows.length})`,
-    '',
-    ...table([...columns, 'What it could harm', 'The setting that removes it'], silentRows),
-    '',
-    `### Errors, diagnostics and limits (${otherRows.length})`,
-    '',
-    ...table(columns, otherRows),
+  const others = MAY_DIFFER.flatMap(({ what, how, silent }) => (silent ? [] : `- **${what}:** ${how}`));
+  const text = [
+    `### Another result, setting or lock, without an error (${silentOnes.length})\n`,
+    ...silentOnes,
+    `### Errors, diagnostics and limits (${others.length})\n`,
+    ...others,
   ];
+  return [wrapMarkdown(text.join('\n')).trimEnd()];
 }
 
 function errorsPage(): string {

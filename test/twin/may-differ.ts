@@ -5,6 +5,7 @@
 export interface AllowedDifference {
   /** The affected feature, in Markdown. */
   readonly what: string;
+  /** Only a silent difference may have several paragraphs. */
   readonly how: string;
   readonly why: string;
   /**
@@ -237,7 +238,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected.\n\nAfter a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
     silent: {
       harms:
@@ -424,7 +425,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
-    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Code that now changes a setting or the role, or takes a session lock, leaves that on a shared connection, where other clients meet it. When the router detects such code, it closes the connections that it has used since the check before, each as soon as no client holds it. If it cannot open another for their clients, as after a new password, it runs `DISCARD ALL` instead, which leaves the names of custom settings, loaded libraries and the state of extensions. One that had a single user in that time stays with that client until it pauses for two seconds, for ten at most. The client then loses that state and its sequence values, and a client whose own settings were read from such a connection keeps what it found there. Code that is gone again before the next check, or that a role reaches only through a new privilege, closes nothing. A change through a [peer](reference/configuration.md#proxypeers) is detected before its client gets the response, unless that peer cannot reach this proxy or the client pipelines further statements; only statements that run during its commit can miss it. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
+    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary.\n\nCode that now changes a setting or the role, or takes a session lock, leaves that on a shared connection, where other clients meet it.\n\nWhen the router detects such code, it closes the connections that it has used since the check before, each as soon as no client holds it. If it cannot open another for their clients, as after a new password, it runs `DISCARD ALL` instead, which leaves the names of custom settings, loaded libraries and the state of extensions. One that had a single user in that time stays with that client until it pauses for two seconds, for ten at most. The client then loses that state and its sequence values, and a client whose own settings were read from such a connection keeps what it found there. Code that is gone again before the next check, or that a role reaches only through a new privilege, closes nothing.\n\nA change through a [peer](reference/configuration.md#proxypeers) is detected before its client gets the response, unless that peer cannot reach this proxy or the client pipelines further statements; only statements that run during its commit can miss it. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
     why: 'The router checks the catalogue periodically, not for every statement.',
     silent: {
       harms:
@@ -435,7 +436,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection.\n\nIf `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     silent: {
       harms:
