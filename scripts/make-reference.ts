@@ -14,6 +14,7 @@ import {
   getSettingScope,
   isServiceSetting,
   isVerboseEvent,
+  type SettingKey,
 } from '@understudy/core/cluster';
 import {
   describeRouteReason,
@@ -115,11 +116,21 @@ function differences(): readonly string[] {
   return [wrapMarkdown(text.join('\n')).trimEnd()];
 }
 
+/** The usual HTTP status of each exit code. An entry names only a status that differs. */
+const HTTP_STATUSES: ReadonlyMap<keyof typeof EXIT_CODES, number> = new Map([
+  ['error', 500],
+  ['usage', 400],
+  ['noPrimary', 503],
+  ['timedOut', 504],
+  ['refused', 409],
+]);
+
 function errorsPage(): string {
   const introduction = [
     'All errors, by code. Commands print the message and what to do on stderr. With `--json` they print one line of JSON instead, the same object that the HTTP API',
     'returns: `{"error": {"code", "message", "action", "details"}}`. Words in braces stand for details.',
-    'Each entry gives the message, and then what to do. Unless it says otherwise, the exit code is 1 and the HTTP status 500.',
+    'Each entry gives the message, and then what to do. Unless it says otherwise, the exit code is 1,',
+    `and the HTTP status follows from the exit code: ${[...HTTP_STATUSES].map(([exit, status]) => `${status} for ${EXIT_CODES[exit]}`).join(', ')}.`,
   ].join('\n');
   const codes = Object.keys(ERROR_CATALOG).sort() as (keyof typeof ERROR_CATALOG)[];
   const body = codes.flatMap(code => {
@@ -128,7 +139,7 @@ function errorsPage(): string {
     const httpStatus = httpStatusForError(code);
     const facts = [
       ...(error.exit === 'error' ? [] : [`exit code ${EXIT_CODES[error.exit]}`]),
-      ...(httpStatus === 500 ? [] : [`HTTP ${httpStatus}`]),
+      ...(httpStatus === HTTP_STATUSES.get(error.exit) ? [] : [`HTTP ${httpStatus}`]),
       ...(error.sqlState === undefined ? [] : [`SQLSTATE ${error.sqlState}`]),
     ];
     const suffix = facts.length > 0 ? ` (${facts.join(', ')})` : '';
@@ -172,20 +183,31 @@ function configurationPage(): string {
   const introduction = [
     'Common settings are flags of `up`. All can be set in the environment, or in `understudy.yaml` (or another file: `--config` or `UNDERSTUDY_CONFIG`). Flags win over the',
     'environment, and the environment wins over the file. Unknown keys are errors. `failover.leaseMs` is the key `leaseMs` in the group `failover`.',
-    '[`understudy config set`](../operating/settings-and-restarts.md) changes the settings that are marked as cluster-wide.',
+    '[`understudy config set`](../operating/settings-and-restarts.md) changes the cluster-wide settings. Each heading says who uses its settings, and when a change applies.',
   ].join('\n');
-  const sections = describeSettings().map(({ key, description, default: value, values }) => {
+  const groups = new Map<string, string[]>();
+  for (const { key, description, default: value, values } of describeSettings()) {
     const facts = [`\`${toEnvironmentVariableName(key)}\``];
     if (value !== null && value !== '') facts.push(`default: \`${value}\``);
     if (values) facts.push(`values: ${values.replaceAll(' | ', ', ')}`);
-    const { users, applies, isShared } = getSettingScope(key);
-    if (isServiceSetting(key)) facts.push('on several machines');
-    if (users !== 'all') facts.push(`for ${users}`);
-    if (applies !== 'by-command') facts.push(`applies ${applies.replace('-', ' ')}`);
-    if (isShared) facts.push('cluster-wide');
-    return `## ${key}\n\n${description}\n\n${facts.join('; ')}`;
-  });
+    const title = describeScope(key);
+    groups.set(title, [...(groups.get(title) ?? []), `### ${key}\n\n${description}\n\n${facts.join('; ')}`]);
+  }
+  const sections = [...groups].flatMap(([title, entries]) => [`## ${title}`, ...entries]);
   return page('Configuration', introduction, [sections.join('\n\n')]);
+}
+
+/** Returns which processes use a setting and when a change applies, as the heading of such settings. */
+function describeScope(key: SettingKey): string {
+  const { users, applies, isShared } = getSettingScope(key);
+  const subject = { all: 'All processes', members: 'Members', routers: 'Routers' }[users];
+  const time = {
+    'by-command': 'by command',
+    'at-once': 'at once',
+    'after-restart': 'after a restart',
+    'at-creation': 'at creation',
+  }[applies];
+  return `${subject}${isServiceSetting(key) ? ' on several machines' : ''}: ${isShared ? 'cluster-wide, ' : ''}applied ${time}`;
 }
 
 function cliPage(): string {
@@ -208,10 +230,11 @@ function cliPage(): string {
     (Object.keys(EXIT_CODES) as (keyof typeof EXIT_CODES)[]).map(name => [String(EXIT_CODES[name]), exits[name]]),
   );
   const program = createProgram(UNUSED_CONTEXT, () => {}, '');
+  const describedIn = new Map<string, string>();
   return page('Commands', introduction, [
     ...codes,
     '',
-    ...program.commands.flatMap(command => commandLines(command, [])),
+    ...program.commands.flatMap(command => commandLines(command, [], describedIn)),
   ])
     .trimEnd()
     .concat('\n');
@@ -232,14 +255,16 @@ function metricsPage(): string {
 function readReasonsPage(): string {
   const introduction = [
     'Why a read runs on the primary. `understudy status`, `understudy explain`, the dashboard, `SHOW understudy.reads` and the label `reason` of',
-    '`understudy_router_primary_reads_total` use these codes. See [where reads run](../operating/reads.md).',
+    '`understudy_router_primary_reads_total` use these codes. Each item gives their meaning, and then what to change. See [where reads run](../operating/reads.md).',
   ].join('\n');
-  const rows = listPrimaryReadReasons().map(code => [
-    `\`${code}\``,
-    describeRouteReason(routeReason(code)),
-    getRouteAdvice(code).replace(/\/\*.*\*\//, '`$&`'),
-  ]);
-  return page('Reasons for reads on the primary', introduction, table(['Code', 'Meaning', 'What to change'], rows));
+  const reasonsByAdvice = new Map<string, string[]>();
+  for (const code of listPrimaryReadReasons()) {
+    const advice = getRouteAdvice(code).replace(/\/\*.*\*\//, '`$&`');
+    const reason = `\`${code}\` (${describeRouteReason(routeReason(code))})`;
+    reasonsByAdvice.set(advice, [...(reasonsByAdvice.get(advice) ?? []), reason]);
+  }
+  const items = [...reasonsByAdvice].map(([advice, reasons]) => `- ${reasons.join(', ')}: ${advice}`);
+  return page('Reasons for reads on the primary', introduction, items);
 }
 
 function showPage(): string {
@@ -291,9 +316,14 @@ function linkToSetting(option: Option): string | null {
   return setting ? `[\`${option.long}\`](configuration.md#${toAnchor(setting.key)})` : null;
 }
 
-function commandLines(command: Command, parents: readonly string[]): readonly string[] {
+/** `describedIn` has the first command of each flag with its description, to which later commands refer. */
+function commandLines(
+  command: Command,
+  parents: readonly string[],
+  describedIn: Map<string, string>,
+): readonly string[] {
   const path = [...parents, command.name()];
-  if (command.commands.length > 0) return command.commands.flatMap(child => commandLines(child, path));
+  if (command.commands.length > 0) return command.commands.flatMap(child => commandLines(child, path, describedIn));
   const operands = command.registeredArguments.map(argument => {
     const word = `${argument.name()}${argument.variadic ? '...' : ''}`;
     return argument.required ? `<${word}>` : `[${word}]`;
@@ -302,9 +332,19 @@ function commandLines(command: Command, parents: readonly string[]): readonly st
   const options = command.options.filter(option => !option.hidden && !COMMON_FLAGS.has(option.long));
   const usage = [...requiredFlags, ...options.filter(isStandardOption).map(({ flags }) => `[${flags}]`), ...operands];
   const settings = options.flatMap(option => linkToSetting(option) ?? []);
-  const flags = options
-    .filter(option => !isStandardOption(option) && linkToSetting(option) === null)
-    .map(option => `- \`${option.flags}\`: ${option.description}`);
+  const flags: string[] = [];
+  const repeated = new Map<string, string[]>();
+  for (const option of options.filter(each => !isStandardOption(each) && linkToSetting(each) === null)) {
+    const line = `- \`${option.flags}\`: ${option.description}`;
+    const first = describedIn.get(line);
+    // A link would be no shorter than a brief description.
+    if (first === undefined || option.description.split(' ').length < 6) {
+      describedIn.set(line, path.join(' '));
+      flags.push(line);
+    } else repeated.set(first, [...(repeated.get(first) ?? []), option.long!]);
+  }
+  for (const [first, names] of repeated)
+    flags.push(`- ${formatNames(names)}: see [${first}](#${first.replaceAll(' ', '-')})`);
   return [
     `## ${path.join(' ')}`,
     '',
@@ -312,7 +352,7 @@ function commandLines(command: Command, parents: readonly string[]): readonly st
     command.description(),
     '',
     ...(flags.length > 0 ? [...flags, ''] : []),
-    ...(settings.length > 0 ? [`These flags give the value of a setting: ${settings.join(', ')}.`, ''] : []),
+    ...(settings.length > 0 ? [`Flags for settings: ${settings.join(', ')}.`, ''] : []),
   ];
 }
 

@@ -36,7 +36,7 @@ function alarmEntries(): readonly string[] {
       const operations = advice.filter(name => !hasLastResorts || !LAST_RESORTS.includes(name));
       const steps = [remedy, ...operations.map(name => ADVICE[name])];
       if (links.length > 0) steps.push(`See ${links.join(' and ')}.`);
-      return [`### ${code}`, `${problem} ${effect}`, `**What to do:** ${steps.join(' ')}`];
+      return [`### ${code}`, `${problem} ${effect}`, `**Remedy:** ${steps.join(' ')}`];
     })
     .map(text => text.replaceAll(/\{(\w+)\}/g, (_, name: string) => name.toUpperCase()));
 }
