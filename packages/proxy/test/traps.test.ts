@@ -3,7 +3,7 @@ import { fileURLToPath } from 'node:url';
 import { expect, test } from 'vitest';
 
 const packages = fileURLToPath(new URL('../../', import.meta.url));
-const page = readFileSync(fileURLToPath(new URL('../../../docs/compatibility.md', import.meta.url)), 'utf8');
+const page = readFileSync(fileURLToPath(new URL('traps.md', import.meta.url)), 'utf8');
 
 /** Returns the numbers of the traps that appear in the title of a test of the router or the proxy. */
 function tested(): ReadonlySet<number> {
@@ -16,9 +16,8 @@ function tested(): ReadonlySet<number> {
   return new Set(titles.map(([, number]) => Number(number)));
 }
 
-test('every trap in docs/compatibility.md has a test', () => {
-  const section = page.slice(page.indexOf('## The known traps of poolers'));
-  const documented = [...section.matchAll(/^(\d+)\. /gm)].map(([, number]) => Number(number));
+test('every trap in traps.md has a test', () => {
+  const documented = [...page.matchAll(/^(\d+)\. /gm)].map(([, number]) => Number(number));
   expect(documented).toEqual(Array.from({ length: 45 }, (_, i) => i + 1));
   expect([...tested()].sort((a, b) => a - b)).toEqual(documented);
 });
