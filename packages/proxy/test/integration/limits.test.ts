@@ -312,6 +312,8 @@ describe('limits of the proxy', () => {
     expect(await failureOf('show config')).toEqual(unrecognized('config', 'understudy config get'));
     expect(await failureOf('show nothing_known')).toEqual(unrecognized('nothing_known'));
     expect(await failureOf('show nothing_known; show pools')).toEqual(unrecognized('nothing_known'));
+    expect(await failureOf('show app.pools')).toEqual(unrecognized('app.pools'));
+    expect(await failureOf('show timezone; select 1::users')).toMatchObject({ code: '42704', hint: undefined });
     expect(await failureOf('set pools = 1')).toEqual(unrecognized('pools'));
   });
 

@@ -5,6 +5,7 @@ import { type ErrorFields, encodeErrorResponse } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
 
 export const UNDEFINED_OBJECT = '42704';
+const FILE_FIELD = 0x46;
 
 /** What to use instead, by the name after SHOW. */
 const EQUIVALENTS: ReadonlyMap<string, string> = new Map([
@@ -21,14 +22,13 @@ const EQUIVALENTS: ReadonlyMap<string, string> = new Map([
   ['help', 'SHOW understudy.pools, understudy.clients, understudy.servers, understudy.stats or understudy.reads'],
 ]);
 
-/** Returns the ErrorResponse with a hint if the error is that of such a SHOW in the request, and otherwise null. */
+/** Returns the ErrorResponse with a hint if a request with a SHOW failed on one of those names, and otherwise null. */
 export function addConsoleHint(fields: ErrorFields, { texts }: ClientRequest): Buffer | null {
-  // The message may be translated, so only the name in it is compared.
-  const name = fields.message.match(/\w+/g)?.find(word => EQUIVALENTS.has(word));
-  const isShown = texts.some(({ parsed }) =>
-    parsed.statements.some(({ reason }) => reason.code === 'show' && reason.detail === name),
-  );
-  return name !== undefined && isShown
+  // The message may be translated, so the source file identifies the error, and only the name in it is compared.
+  if (fields.others?.get(FILE_FIELD) !== 'guc.c') return null;
+  const name = fields.message.match(/[\w.]+/g)?.find(word => EQUIVALENTS.has(word));
+  const hasShow = texts.some(({ parsed }) => parsed.statements.some(({ type }) => type === 'show'));
+  return name !== undefined && hasShow
     ? encodeErrorResponse({
         ...fields,
         hint: `For this command of PgBouncer, Understudy has ${EQUIVALENTS.get(name)}.`,
