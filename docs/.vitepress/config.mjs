@@ -34,7 +34,8 @@ export default {
   // Diagrams are drawn with characters, whose lines must touch.
   head: [['style', {}, 'body { --vp-code-line-height: 1.25 }']],
   srcDir: root,
-  srcExclude: ['!(docs|examples|packaging)/**/*.md'],
+  // The published README links to the package's own copy of the pages.
+  srcExclude: ['!(bench|docs|examples|packages|packaging)/**/*.md', '**/dist/**', 'packages/server/README.md'],
   rewrites: { 'README.md': 'index.md' },
   markdown: {
     anchor: { slugify },
