@@ -399,16 +399,17 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const segment = plan.segments[0]!;
     const isWal = (name: string): boolean => name.includes(`/${segment.name}.`);
     const isPiece = (name: string): boolean => name === piece;
-    const flipByte = (content: Buffer): Buffer =>
-      Buffer.from(content).fill(content[content.length >> 1]! ^ 0xff, content.length >> 1, (content.length >> 1) + 1);
+    // One changed byte may only make a match refer to other, equal bytes, and the content is then intact.
+    const flipBytes = (content: Buffer): Buffer =>
+      Buffer.from(content.map((byte, i) => (Math.abs(i - content.length / 2) < 8 ? byte ^ 0xff : byte)));
     const shorten = async (): Promise<Buffer> => (await compressArchiveObject(Buffer.alloc(10))).content;
     const cases = [
       [isPiece, null, /base backup .* is missing/],
-      [isPiece, flipByte, /base backup .* is damaged/],
+      [isPiece, flipBytes, /base backup .* is damaged/],
       [isPiece, shorten, /base backup .* is damaged/],
       [(name: string) => name.includes('backup_manifest'), null, /has no manifest/],
       [isWal, null, /WAL .*is missing/],
-      [isWal, flipByte, /cannot be unpacked/],
+      [isWal, flipBytes, /cannot be unpacked/],
       [isWal, shorten, /holds 10 bytes/],
     ] as const;
     for (const [isAffected, damage, expected] of cases) {
