@@ -7,7 +7,6 @@ import {
   type ConsistencyLevel,
   describeRouteReason,
   getStandbyClusterSource,
-  isReasonOfText,
   type RouteReason,
   routeReason,
   STRONG_CONSISTENCY,
@@ -138,8 +137,9 @@ export class ReplicaTransactionDispatcher {
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: RouteReason): DispatchResult {
     const { context, state, responder, snapshots } = this.#components;
     const { transaction } = state;
-    // The other reasons concern the state of the cluster, so a retry may not meet them.
-    if (state.hasRepeatableReadSnapshot && isReasonOfText(reason)) snapshots.recordNeedForPrimary();
+    // Any other move is due to the state of the cluster, which a retry may not meet.
+    if (state.hasRepeatableReadSnapshot && !describeRequest(request).canRunInReplicaTransaction)
+      snapshots.recordNeedForPrimary();
     if (transaction === null || transaction.replayDisabledReason !== null) {
       state.recordStuckTransaction();
       responder.fail(

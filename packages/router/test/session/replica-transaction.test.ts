@@ -1,6 +1,11 @@
 import { type RouteReason, routeReason } from '@understudy/core/routing';
 import { describe, expect, it, vi } from 'vitest';
-import { type ClientRequest, createRequest, endRequest } from '../../src/requests/client-request.ts';
+import {
+  type ClientRequest,
+  createRequest,
+  endRequest,
+  markRunsUnknownSql,
+} from '../../src/requests/client-request.ts';
 import { describeRequest } from '../../src/requests/description/describe-request.ts';
 import { ReplicaTransactionDispatcher } from '../../src/session/replica-transaction.ts';
 import { requestFromSql } from '../requests.ts';
@@ -21,6 +26,7 @@ describe('a transaction with a snapshot that must leave its replica', () => {
 
   it('is retried on the primary after a fast-path function call, which has no text', () => {
     const call = endRequest(createRequest('function', 0), 'last');
+    markRunsUnknownSql(call);
     expect(isRetriedOnPrimary(call, describeRequest(call).reason)).toBe(true);
   });
 
