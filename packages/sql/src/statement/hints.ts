@@ -1,9 +1,10 @@
 // Parses the routing hints that an application can put in comments before a statement.
 
 import {
+  CONSISTENCY_LEVEL_NAMES,
   type ConsistencyLevelName,
-  parseConsistencyLevelName,
-  parseRoutePreference,
+  parseKeyword,
+  ROUTE_PREFERENCES,
   type RoutePreference,
 } from './router-commands.ts';
 
@@ -28,9 +29,9 @@ export function parseLeadingHints(sql: string): RoutingHints {
   for (const word of extractLeadingComments(sql).split(/\s+/)) {
     if (word.slice(0, HINT_PREFIX.length).toLowerCase() !== HINT_PREFIX) continue;
     const directive = word.slice(HINT_PREFIX.length);
-    const route = parseRoutePreference(directive);
+    const route = parseKeyword(ROUTE_PREFERENCES, directive);
     const [name = '', value = ''] = directive.split('=', 2);
-    const consistency = name.toLowerCase() === 'consistency' ? parseConsistencyLevelName(value) : null;
+    const consistency = name.toLowerCase() === 'consistency' ? parseKeyword(CONSISTENCY_LEVEL_NAMES, value) : null;
     if (route || consistency) hints = { route: route ?? hints.route, consistency: consistency ?? hints.consistency };
   }
   return hints;

@@ -2,13 +2,15 @@
 // server.
 
 /** Where a session or statement asks to be routed. */
-export type RoutePreference = 'auto' | 'primary' | 'replica';
+export type RoutePreference = (typeof ROUTE_PREFERENCES)[number];
+export const ROUTE_PREFERENCES = ['auto', 'primary', 'replica'] as const;
 
 /**
  * The name of a read consistency level, which determines how fresh a replica must be to serve a read.
  * `ConsistencyLevel` describes each level.
  */
-export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong';
+export type ConsistencyLevelName = (typeof CONSISTENCY_LEVEL_NAMES)[number];
+export const CONSISTENCY_LEVEL_NAMES = ['eventual', 'bounded', 'session', 'strong'] as const;
 
 /**
  * The value of `understudy.continuity`, which determines what happens to an open transaction when the primary is lost.
@@ -18,7 +20,8 @@ export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong'
  *   succeeded.
  * - `off`: the router does neither.
  */
-export type TransactionContinuityMode = 'on' | 'commits' | 'off';
+export type TransactionContinuityMode = (typeof CONTINUITY_MODES)[number];
+const CONTINUITY_MODES = ['on', 'commits', 'off'] as const;
 
 /**
  * A router setting with its new value, from `SET understudy.… = …`. A null value resets the setting to the session's
@@ -32,9 +35,11 @@ export type RouterSetting =
   | { readonly name: 'token'; readonly value: string | null };
 
 /** The names for which `SHOW understudy.<name>` returns a single value. */
-export type RouterVariableName = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
+export type RouterVariableName = (typeof SHOW_VARIABLES)[number];
+const SHOW_VARIABLES = ['route', 'consistency', 'continuity', 'max_lag_ms', 'token', 'last_route'] as const;
 /** The names for which `SHOW understudy.<name>` returns a table. */
-export type RouterTableName = 'pools' | 'clients' | 'servers' | 'stats' | 'reads';
+export type RouterTableName = (typeof SHOW_TABLES)[number];
+const SHOW_TABLES = ['pools', 'clients', 'servers', 'stats', 'reads'] as const;
 
 /**
  * A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown
@@ -54,44 +59,13 @@ export type RouterCommand =
   | { readonly kind: 'explain'; readonly sql: string; readonly role: string | null }
   | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
 
-const ROUTE_PREFERENCES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
-const CONSISTENCY_LEVEL_NAMES: readonly string[] = [
-  'eventual',
-  'bounded',
-  'session',
-  'strong',
-] satisfies ConsistencyLevelName[];
-const RECOVERY_MODES: readonly string[] = ['on', 'commits', 'off'] satisfies TransactionContinuityMode[];
-const SHOW_VARIABLES: readonly string[] = [
-  'route',
-  'consistency',
-  'continuity',
-  'max_lag_ms',
-  'token',
-  'last_route',
-] satisfies RouterVariableName[];
-const SHOW_TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats', 'reads'] satisfies RouterTableName[];
-
 /** The largest allowed `max_lag_ms`: one day. */
 const MAX_LAG_LIMIT_MS = 86_400_000;
 const MAX_TOKEN_LENGTH = 256;
 
-/** Parses a value of `understudy.route`, ignoring case. Returns null if it is invalid. */
-export function parseRoutePreference(text: string): RoutePreference | null {
-  const lowercase = text.toLowerCase();
-  return ROUTE_PREFERENCES.includes(lowercase) ? (lowercase as RoutePreference) : null;
-}
-
-/** Parses a value of `understudy.consistency`, ignoring case. Returns null if it is invalid. */
-export function parseConsistencyLevelName(text: string): ConsistencyLevelName | null {
-  const lowercase = text.toLowerCase();
-  return CONSISTENCY_LEVEL_NAMES.includes(lowercase) ? (lowercase as ConsistencyLevelName) : null;
-}
-
-/** Parses a value of `understudy.continuity`, ignoring case. Returns null if it is invalid. */
-export function parseTransactionRecoveryMode(text: string): TransactionContinuityMode | null {
-  const lowercase = text.toLowerCase();
-  return RECOVERY_MODES.includes(lowercase) ? (lowercase as TransactionContinuityMode) : null;
+/** Returns the one of `keywords` that `text` spells, ignoring case, or null. */
+export function parseKeyword<Keyword extends string>(keywords: readonly Keyword[], text: string): Keyword | null {
+  return keywords.find(keyword => keyword === text.toLowerCase()) ?? null;
 }
 
 /** Returns the command for `SET understudy.<name> = <values>`. */
@@ -139,9 +113,10 @@ export function parseRouterSetFromCurrent(name: string, scope: 'session' | 'tran
 
 /** Returns the command for `SHOW understudy.<name>`. */
 export function parseRouterShow(name: string): RouterCommand {
-  if (SHOW_VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterVariableName };
-  if (SHOW_TABLES.includes(name)) return { kind: 'show-table', table: name as RouterTableName };
-  return unknownNameCommand(name);
+  const variable = SHOW_VARIABLES.find(each => each === name);
+  if (variable) return { kind: 'show', variable };
+  const table = SHOW_TABLES.find(each => each === name);
+  return table ? { kind: 'show-table', table } : unknownNameCommand(name);
 }
 
 /**
@@ -151,11 +126,11 @@ export function parseRouterShow(name: string): RouterCommand {
 function parseRouterSetting(name: string, value: string): RouterSetting | null {
   switch (name) {
     case 'route':
-      return { name, value: parseRoutePreference(value) };
+      return { name, value: parseKeyword(ROUTE_PREFERENCES, value) };
     case 'consistency':
-      return { name, value: parseConsistencyLevelName(value) };
+      return { name, value: parseKeyword(CONSISTENCY_LEVEL_NAMES, value) };
     case 'continuity':
-      return { name, value: parseTransactionRecoveryMode(value) };
+      return { name, value: parseKeyword(CONTINUITY_MODES, value) };
     case 'max_lag_ms':
       return { name, value: /^\d{1,9}$/.test(value) && Number(value) <= MAX_LAG_LIMIT_MS ? Number(value) : null };
     case 'token':
@@ -172,7 +147,7 @@ function describeValidValues(name: string): string {
     case 'consistency':
       return `one of ${CONSISTENCY_LEVEL_NAMES.join(', ')}`;
     case 'continuity':
-      return `one of ${RECOVERY_MODES.join(', ')}`;
+      return `one of ${CONTINUITY_MODES.join(', ')}`;
     case 'max_lag_ms':
       return `a whole number from 0 to ${MAX_LAG_LIMIT_MS}`;
     default:
