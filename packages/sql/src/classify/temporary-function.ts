@@ -4,7 +4,7 @@
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { getListField, getRecordField, getStringNodeValue, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
+import { getListField, getOptions, getStringNodeValue, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 import type { FunctionCallSite } from './collect-references.ts';
 
@@ -38,12 +38,7 @@ const isOutputParameter = (parameter: unknown): boolean =>
 
 /** Returns the body of a PL/pgSQL function, or null if the function has another language or any other option. */
 function getPlpgsqlSource(fields: ParseNode): string | null {
-  const options = new Map(
-    getListField(fields, 'options').map(option => {
-      const element = unwrapNode(option)?.fields ?? {};
-      return [getTextField(element, 'defname'), getRecordField(element, 'arg')];
-    }),
-  );
+  const options = getOptions(getListField(fields, 'options'));
   if (options.size !== 2 || getStringNodeValue(options.get('language')) !== 'plpgsql') return null;
   const [source] = getListField(unwrapNode(options.get('as'))?.fields ?? {}, 'items');
   return source === undefined ? null : getStringNodeValue(source);
