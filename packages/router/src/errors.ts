@@ -257,12 +257,11 @@ export const sessionStateLostError = (
     hint: 'Connect again.',
   });
 export const sessionLockOnReplicaError = (): RouterFailure =>
-  new RouterFailure({
-    severity: 'FATAL',
-    code: '0A000',
-    message: 'terminating connection because it took an advisory lock on a replica, where it excludes no other client',
-    hint: 'Take the lock on the primary, without the hint understudy:replica.',
-  });
+  fatal(
+    '0A000',
+    'terminating connection because it took an advisory lock on a replica, where it excludes no other client',
+    'Take the lock on the primary, without the hint understudy:replica.',
+  );
 /** The backend that ran the statement crashed. The statement is not retried, because it may have caused the crash. */
 export const backendCrashedError = (): RouterFailure =>
   error(

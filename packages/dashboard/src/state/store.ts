@@ -27,8 +27,7 @@ export const resourceUsage: Signal<ResourceUsageResponse | null> = signal(null);
 export const connectionState: Signal<ConnectionState> = signal<ConnectionState>({ kind: 'connecting' });
 export const chartSamples: Signal<readonly ChartSample[]> = signal<readonly ChartSample[]>([]);
 export const clusterEvents: Signal<readonly ClusterEvent[]> = signal<readonly ClusterEvent[]>([]);
-/** One record per term (a numbered period with one primary), oldest first. */
-/** Null until the first response. */
+/** One record per term (a numbered period with one primary), oldest first. Null until the first response. */
 export const termHistory: Signal<readonly TimedTermRecord[] | null> = signal<readonly TimedTermRecord[] | null>(null);
 export const apiToken: Signal<string | null> = signal(null);
 export const activeDialog: Signal<DialogState> = signal<DialogState>({ kind: 'none' });
