@@ -32,12 +32,11 @@ export function MemberDialog({ id, status }: { readonly id: string; readonly sta
 function Details({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
   const stageLags = member.id === status.primary ? [] : computeReplicationStageLags(primary, member);
+  const configuration = describeApplyDelayAndUpstream(member);
   const rows: readonly (readonly [string, string | number | null])[] = [
     ['Role', member.role],
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
-    ...(describeApplyDelayAndUpstream(member) === null
-      ? []
-      : [['Configured as', describeApplyDelayAndUpstream(member)] as const]),
+    ...(configuration === null ? [] : [['Configured as', configuration] as const]),
     ...(member.failure === undefined ? [] : [['Last error', member.failure] as const]),
     ...(member.id === status.primary ? (status.logicalSlots ?? []) : []).map(
       slot => [`Logical slot ${slot.name}`, describeLogicalSlot(slot)] as const,
