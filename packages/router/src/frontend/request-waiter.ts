@@ -3,8 +3,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
-import { MIN_OVERDUE_MS, type RoutableServer } from '@understudy/core/routing';
-import type { BackendConnection } from '../backend/connection.ts';
+import { MIN_OVERDUE_MS } from '@understudy/core/routing';
 import { StatementRefused } from '../backend/errors.ts';
 import {
   noPrimaryError,
@@ -13,12 +12,10 @@ import {
   RouterFailure,
   tooManyWaitingForPrimaryError,
 } from '../errors.ts';
-import type { ServerRole } from '../pool/open-connection.ts';
-import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SessionComponents } from './session-components.ts';
 
-type Components = SessionComponents<'context' | 'queue' | 'inFlight' | 'backends' | 'responder'>;
+type Components = SessionComponents<'context' | 'queue' | 'inFlight' | 'responder'>;
 
 /** Tracks what the request at the head of a session's queue is waiting for. */
 export class RequestWaiter {
@@ -153,20 +150,6 @@ export class RequestWaiter {
     request.progress.beginHold(performance.now());
     const topologyWait = topologyTracker.waitForNextTopology(Math.min(remainingMs, maxWaitMs));
     await this.awaitOrFailOnCancel(request, topologyWait.finished, topologyWait.cancel);
-  }
-
-  /** Waits for a connection. Rejects as {@link SessionBackends.acquire} does. */
-  waitForConnection(
-    request: ClientRequest,
-    server: RoutableServer,
-    role: ServerRole,
-    term: number,
-    criteria: CheckoutCriteria,
-  ): Promise<BackendConnection> {
-    const { backends } = this.#components;
-    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term, criteria), () =>
-      backends.cancelCheckout(),
-    );
   }
 
   /**

@@ -5,6 +5,7 @@ import {
   decideCheckout,
   findObstacle,
   type ResetStep,
+  type RoutableServer,
   routeReason,
 } from '@understudy/core/routing';
 import type { TransactionStatus } from '@understudy/wire';
@@ -15,6 +16,7 @@ import { prependQuery } from '../backend/internal-query.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { leftoverOfOtherClientError } from '../errors.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
@@ -30,6 +32,7 @@ import { type RequestPlan } from './plan/plan-request.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
 type Components = SessionComponents<'context' | 'catalog' | 'state' | 'responder' | 'backends'>;
+type Role = BackendConnection['role'];
 
 /** A connection that this many transactions had to leave is closed, because few clients use its setting names. */
 const MAX_RESTARTS = 200;
@@ -38,16 +41,17 @@ const restartCounts = new WeakMap<BackendConnection, number>();
 /** Makes a session's checked-out connections fit for its requests. */
 export class SessionCheckout {
   readonly #components: Components;
-
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #preamble: SessionPreamble;
 
-  constructor(components: Components, preamble: SessionPreamble) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, preamble: SessionPreamble) {
+    this.#waiter = waiter;
     this.#preamble = preamble;
     this.#components = components;
   }
 
   /** Describes the connection that the request needs: one that {@link prepare} would not replace. */
-  getCriteria(plan: RequestPlan, role: BackendConnection['role']): CheckoutCriteria {
+  getCriteria(plan: RequestPlan, role: Role): CheckoutCriteria {
     const { request, needs } = plan;
     const { state, catalog } = this.#components;
     const session = this.#describeSession(plan, role);
@@ -58,6 +62,13 @@ export class SessionCheckout {
       session: role === 'primary' ? session.identity : undefined,
       isFallbackRead: isRead && state.routerSettings.route !== 'primary',
     };
+  }
+
+  /** Waits for a connection that meets {@link getCriteria}. Rejects as `SessionBackends.acquire` does. */
+  waitForConnection(plan: RequestPlan, server: RoutableServer, role: Role, term: number): Promise<unknown> {
+    const { backends } = this.#components;
+    const acquired = backends.acquire(server, role, term, this.getCriteria(plan, role));
+    return this.#waiter.awaitOrFailOnCancel(plan.request, acquired, () => backends.cancelCheckout());
   }
 
   /**
@@ -96,7 +107,7 @@ export class SessionCheckout {
    * A read on the primary beside a transaction on a replica runs in autocommit mode. The pool and {@link prepare} must
    * agree on that, or the session would take and return the same connection for ever.
    */
-  #describeSession({ session }: RequestPlan, role: BackendConnection['role']): RequestPlan['session'] {
+  #describeSession({ session }: RequestPlan, role: Role): RequestPlan['session'] {
     const isBeside = role === 'primary' && this.#components.state.isTransactionOnReplica;
     return isBeside ? { ...session, status: 'I', hasBackendTransaction: false } : session;
   }

@@ -78,7 +78,7 @@ export class RequestDispatcher {
     this.#continuity = new SessionContinuity(components, waiter);
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.read !== null);
     const preamble = new SessionPreamble(components);
-    this.#checkout = new SessionCheckout(components, preamble);
+    this.#checkout = new SessionCheckout(components, waiter, preamble);
     const sender = new RequestSender(components, waiter, this.#continuity, preamble);
     this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, sender, preamble);
     this.#reads = new ReadDispatcher(

@@ -15,7 +15,7 @@ import { type RouterFailure, replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import type { AllComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs } from '../lanes/lane-manager.ts';
 import { type ClientRequest, invalidateClassification } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -47,21 +47,7 @@ import { SessionAuditor } from './auditor.ts';
 import { isErrorOfReadOnlyTransaction, learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
 
-type Components = SessionComponents<
-  | 'context'
-  | 'database'
-  | 'classifier'
-  | 'catalog'
-  | 'client'
-  | 'sendContext'
-  | 'state'
-  | 'queue'
-  | 'inFlight'
-  | 'backends'
-  | 'responder'
-  | 'readCounter'
-  | 'snapshots'
->;
+type Components = Omit<AllComponents, 'earlyBegin' | 'recordRoute'>;
 
 /**
  * Applies the results of in-flight requests to the session and to the state that all sessions share, such as the

@@ -246,13 +246,7 @@ export class PrimaryDispatcher {
   async #acquire(plan: RequestPlan, server: RoutableServer, term: number): Promise<void> {
     const { request } = plan;
     try {
-      await this.#waiter.waitForConnection(
-        request,
-        server,
-        'primary',
-        term,
-        this.#checkout.getCriteria(plan, 'primary'),
-      );
+      await this.#checkout.waitForConnection(plan, server, 'primary', term);
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
       // This session can never get a connection again, so the application must reconnect.

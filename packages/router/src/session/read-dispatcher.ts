@@ -319,13 +319,7 @@ export class ReadDispatcher {
   async #acquireReplica(plan: RequestPlan, server: RoutableServer, term: number): Promise<void> {
     const { request } = plan;
     try {
-      await this.#waiter.waitForConnection(
-        request,
-        server,
-        'replica',
-        term,
-        this.#checkout.getCriteria(plan, 'replica'),
-      );
+      await this.#checkout.waitForConnection(plan, server, 'replica', term);
     } catch (error) {
       if (error instanceof ReplicaLacksRoleChangesError)
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('replica-lacks-role', server.id) });

@@ -12,7 +12,7 @@ import type { SessionContinuity } from '../continuity/session-continuity.ts';
 import { RouterFailure } from '../errors.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionComponents } from '../frontend/session-components.ts';
+import type { AllComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionSpeculation } from '../frontend/session-speculation.ts';
 import { openTransaction } from '../frontend/transaction-opening.ts';
@@ -31,22 +31,7 @@ import { planSend, type SendStep } from './plan/plan-send.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
 
-type Components = SessionComponents<
-  | 'context'
-  | 'database'
-  | 'classifier'
-  | 'catalog'
-  | 'sendContext'
-  | 'client'
-  | 'state'
-  | 'queue'
-  | 'inFlight'
-  | 'backends'
-  | 'responder'
-  | 'readCounter'
-  | 'snapshots'
-  | 'recordRoute'
->;
+type Components = Omit<AllComponents, 'earlyBegin'>;
 
 /**
  * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
