@@ -51,7 +51,7 @@ export function runCommand(
     readonly logsProgress?: boolean;
     readonly input?: string;
     readonly cwd?: string;
-    readonly signal?: AbortSignal;
+    readonly signal?: AbortSignal | undefined;
     readonly env?: NodeJS.ProcessEnv;
   },
 ): Promise<CommandResult> {
