@@ -59,14 +59,8 @@ export function parseRecoveryTarget(
 }
 
 function parseTimestamp(match: RegExpExecArray, getUtcOffset: UtcOffsetLookup): RecoveryTargetParseResult {
-  const [year, month, day, hour, minute, second] = match.slice(1, 7).map(part => Number(part ?? 0)) as [
-    number,
-    number,
-    number,
-    number,
-    number,
-    number,
-  ];
+  const parts = match.slice(1, 7).map(part => Number(part ?? 0));
+  const [year = 0, month = 0, day = 0, hour = 0, minute = 0, second = 0] = parts;
   const micros = Number((match[7] ?? '').padEnd(6, '0'));
   const wallMs = Date.UTC(year, month - 1, day, hour, minute, second, Math.floor(micros / 1000));
   const roundTrip = new Date(wallMs);
