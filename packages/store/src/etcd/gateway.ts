@@ -429,3 +429,12 @@ function readLines(response: IncomingMessage, onLine: (line: unknown) => void, o
   response.on('error', onEnd);
   response.on('close', () => onEnd(new Error('etcd ended the stream')));
 }
+
+/** Runs `use` with a gateway of its own, which is closed afterwards. */
+export async function withGateway<Result>(
+  options: EtcdOptions,
+  use: (gateway: EtcdGateway) => Promise<Result>,
+): Promise<Result> {
+  const gateway = new EtcdGateway(options);
+  return await use(gateway).finally(() => gateway.close());
+}

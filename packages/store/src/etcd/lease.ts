@@ -1,6 +1,10 @@
 // Manages the etcd lease to which a process's member reports and topic messages are attached.
 
+import { monotonicMs } from '@understudy/os';
 import { EtcdError, type EtcdGateway, GRPC_NOT_FOUND } from './gateway.ts';
+
+/** A process's leased keys are deleted this many seconds after it has exited. */
+const TTL_SECONDS = 5;
 
 /**
  * A lease that makes etcd delete a process's keys after the process has exited, so that processes that start later do
@@ -9,16 +13,12 @@ import { EtcdError, type EtcdGateway, GRPC_NOT_FOUND } from './gateway.ts';
  */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
-  readonly #ttlSeconds: number;
-  readonly #now: () => number;
   #id: string | null = null;
   #renewedAtMs = Number.NEGATIVE_INFINITY;
   #granting: Promise<string> | null = null;
 
-  constructor(gateway: EtcdGateway, ttlSeconds: number, now: () => number) {
+  constructor(gateway: EtcdGateway) {
     this.#gateway = gateway;
-    this.#ttlSeconds = ttlSeconds;
-    this.#now = now;
   }
 
   /**
@@ -50,14 +50,14 @@ export class EtcdLease {
       });
       return await this.#granting;
     }
-    if (this.#now() - this.#renewedAtMs > (this.#ttlSeconds * 1000) / 3) void this.#renew(this.#id);
+    if (monotonicMs() - this.#renewedAtMs > (TTL_SECONDS * 1000) / 3) void this.#renew(this.#id);
     return this.#id;
   }
 
   async #grant(): Promise<string> {
-    const { ID } = await this.#gateway.call<{ ID: string }>('lease/grant', { TTL: String(this.#ttlSeconds) });
+    const { ID } = await this.#gateway.call<{ ID: string }>('lease/grant', { TTL: String(TTL_SECONDS) });
     this.#id = ID;
-    this.#renewedAtMs = this.#now();
+    this.#renewedAtMs = monotonicMs();
     return ID;
   }
 
@@ -67,7 +67,7 @@ export class EtcdLease {
    */
   async #renew(id: string): Promise<void> {
     const previousRenewalMs = this.#renewedAtMs;
-    this.#renewedAtMs = this.#now();
+    this.#renewedAtMs = monotonicMs();
     try {
       const { result } = await this.#gateway.call<{ result?: { TTL?: string } }>('lease/keepalive', { ID: id });
       if (!result?.TTL && this.#id === id) this.#id = null;

@@ -1,6 +1,6 @@
 // Administrative queries about the etcd cluster itself: its members and their health.
 
-import { type EtcdCredentials, EtcdGateway } from './gateway.ts';
+import { type EtcdCredentials, withGateway } from './gateway.ts';
 
 const ATTEMPT_TIMEOUT_MS = 2000;
 
@@ -21,12 +21,8 @@ export async function callEtcd<Result>(
   path: string,
   body: object,
 ): Promise<Result> {
-  const gateway = new EtcdGateway({ ...credentials, endpoints, attemptTimeoutMs: ATTEMPT_TIMEOUT_MS });
-  try {
-    return await gateway.call<Result>(path, body);
-  } finally {
-    gateway.close();
-  }
+  const options = { ...credentials, endpoints, attemptTimeoutMs: ATTEMPT_TIMEOUT_MS };
+  return await withGateway(options, gateway => gateway.call<Result>(path, body));
 }
 
 /** Returns etcd's member list, or null if no node responds. */

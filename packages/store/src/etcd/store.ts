@@ -37,8 +37,6 @@ import {
 } from './values.ts';
 import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
-/** A process's leased keys are deleted this many seconds after it has exited. */
-const LEASE_TTL_SECONDS = 5;
 /**
  * The watch must deliver this process's own write within `attemptTimeoutMs` times this factor. Otherwise the watch is
  * considered stuck (for example on a partitioned node) and is replaced.
@@ -104,7 +102,7 @@ export class EtcdStore implements Store {
     this.#options = { ...options };
     this.#gateway = new EtcdGateway(this.#options);
     this.#keyCache = new EtcdKeyCache(options.prefix);
-    this.#lease = new EtcdLease(this.#gateway, LEASE_TTL_SECONDS, monotonicMs);
+    this.#lease = new EtcdLease(this.#gateway);
   }
 
   /**

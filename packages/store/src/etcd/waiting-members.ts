@@ -2,7 +2,7 @@
 // the cutover, whether the cluster would start, and can ask them about their installations.
 
 import { pollUntil } from '@understudy/os';
-import { EtcdGateway } from './gateway.ts';
+import { type EtcdGateway, withGateway } from './gateway.ts';
 import type { EtcdStoreOptions } from './store.ts';
 import { decodeEtcdValue, type EtcdKeyValue, encodeEtcdValue, fromBase64, prefixRangeEnd, toBase64 } from './values.ts';
 
@@ -20,17 +20,14 @@ export async function announceWaitingMember(
   name: string,
   major: number,
 ): Promise<ReadonlyMap<string, unknown> | null> {
-  const gateway = new EtcdGateway(options);
   const prefix = `${options.prefix}waiting/`;
-  try {
+  return await withGateway(options, async gateway => {
     if ((await readRange(gateway, { key: toBase64(`${options.prefix}state`) })).length > 0) return null;
     const { ID: lease } = await gateway.call<{ ID: string }>('lease/grant', { TTL: String(TTL_SECONDS) });
     const value = encodeEtcdValue({ stamp: { by: lease, n: 0 }, content: major });
     await gateway.call('kv/put', { key: toBase64(prefix + name), value, lease });
     return await readPrefix(gateway, prefix);
-  } finally {
-    gateway.close();
-  }
+  });
 }
 
 /**
@@ -43,8 +40,7 @@ export async function askWaitingMembers(
   question: unknown,
   signal: AbortSignal,
 ): Promise<ReadonlyMap<string, unknown>> {
-  const gateway = new EtcdGateway(options);
-  try {
+  return await withGateway(options, async gateway => {
     const { ID: lease } = await gateway.call<{ ID: string }>('lease/grant', { TTL: String(ANSWER_TIMEOUT_SECONDS) });
     const value = encodeEtcdValue({ stamp: { by: lease, n: 0 }, content: question });
     await gateway.call('kv/put', { key: toBase64(questionKey(options)), value, lease });
@@ -55,9 +51,7 @@ export async function askWaitingMembers(
     };
     await pollUntil(collect, { intervalMs: POLL_MS, timeoutMs: 1000 * ANSWER_TIMEOUT_SECONDS, signal });
     return answers;
-  } finally {
-    gateway.close();
-  }
+  });
 }
 
 /** Returns a function for a waiting member to call regularly. It answers each question once, and throws `EtcdError`. */
@@ -66,19 +60,15 @@ export function createQuestionResponder(
   answer: (question: unknown) => Promise<unknown>,
 ): (options: EtcdStoreOptions) => Promise<void> {
   let lastLease: string | undefined;
-  return async options => {
-    const gateway = new EtcdGateway(options);
-    try {
+  return options =>
+    withGateway(options, async gateway => {
       const [entry] = await readRange(gateway, { key: toBase64(questionKey(options)) });
       const { stamp, content } = entry ? decodeEtcdValue(entry.value ?? '') : { stamp: null, content: null };
       if (!stamp || stamp.by === lastLease) return;
       const lease = (lastLease = stamp.by);
       const value = encodeEtcdValue({ stamp, content: await answer(content) });
       await gateway.call('kv/put', { key: toBase64(answersPrefix(options, lease) + name), value, lease });
-    } finally {
-      gateway.close();
-    }
-  };
+    });
 }
 
 const questionKey = ({ prefix }: EtcdStoreOptions): string => `${prefix}waiting-question`;
