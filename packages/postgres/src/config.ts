@@ -24,6 +24,6 @@ export {
 export { copySettingsFiles, removeSettingLines, replaceApplyDelay } from './config/settings-files.ts';
 export { findSettingDeviations } from './config/settings-in-force.ts';
 export { type SettingsReport } from './config/settings-report.ts';
-export { type ServerSpec } from './config/spec.ts';
+export { type ServerSpec, superuserEndpointOfMember } from './config/spec.ts';
 export { toSynchronousStandbyNames } from './config/synchronous-names.ts';
 export { hasLocale, listReloadableSettings, validateSettings } from './config/validate.ts';

@@ -2,7 +2,12 @@
 // logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
 
 import { Socket } from 'node:net';
-import { getInternalSessionSettings, PostgresError, type SourceTlsSettings } from '@understudy/core/cluster';
+import {
+  getInternalSessionSettings,
+  PostgresError,
+  type PostgresErrorCode,
+  type SourceTlsSettings,
+} from '@understudy/core/cluster';
 import { errnoOf, monotonicMs, raceTimeout } from '@understudy/os';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import pg from 'pg';
@@ -88,7 +93,7 @@ export interface ConnectionOptions {
    */
   readonly timeoutMs: number | null;
   readonly applicationName?: string;
-  readonly signal?: AbortSignal;
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** The default application_name of administrative connections. */
@@ -331,32 +336,21 @@ const NETWORK_ERRORS: ReadonlySet<string> = new Set([
 
 function translateError({ host, port }: Endpoint, error: unknown): unknown {
   if (error instanceof PostgresError) return error;
-  const address = `${host}:${port}`;
   const message = error instanceof Error ? error.message : String(error);
+  const wrap = (code: PostgresErrorCode, text = message, detail?: string): PostgresError =>
+    new PostgresError(code, `${host}:${port}: ${text}`, { cause: error, ...(detail && { detail }) });
   if (error instanceof pg.DatabaseError) {
     // cannot_connect_now, admin_shutdown and crash_shutdown: the server is starting, stopping or not yet consistent.
-    if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02')
-      return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
-    if (error.code?.startsWith('28'))
-      return new PostgresError('authentication-failed', `${address}: ${message}`, { cause: error });
-    return new PostgresError('query-failed', `${address}: ${message}`, {
-      cause: error,
-      ...(error.detail ? { detail: error.detail } : {}),
-    });
+    if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02') return wrap('server-not-accepting');
+    if (error.code?.startsWith('28')) return wrap('authentication-failed');
+    return wrap('query-failed', message, error.detail);
   }
   // The message that `pg` uses for an empty password.
   if (message.startsWith('SASL') && message.includes('client password must be'))
-    return new PostgresError(
-      'authentication-failed',
-      `${address}: the server asks for a password, and none was given`,
-      {
-        cause: error,
-      },
-    );
-  if (NETWORK_ERRORS.has(errnoOf(error) ?? ''))
-    return new PostgresError('connection-refused', `${address}: ${message}`, { cause: error });
+    return wrap('authentication-failed', 'the server asks for a password, and none was given');
+  if (NETWORK_ERRORS.has(errnoOf(error) ?? '')) return wrap('connection-refused');
   // The messages that `pg` uses for a connection that closed during or before a query.
   if (message.startsWith('Connection terminated') || message.includes('is not queryable'))
-    return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
+    return wrap('server-not-accepting');
   return error;
 }

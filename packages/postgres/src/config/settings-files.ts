@@ -51,13 +51,9 @@ include = 'understudy.conf'
  * Adds the include lines to a fresh postgresql.conf, and writes user.conf and a pg_hba.conf that requires SCRAM for
  * everyone. With TLS between members, replication connections must also present a cluster certificate.
  */
-export async function installSettingsFiles(
-  account: OsAccount | null,
-  dataDirectory: string,
-  replicationAuth: 'password' | 'certificate',
-): Promise<void> {
+export async function installSettingsFiles({ account, settings }: ServerSpec, dataDirectory: string): Promise<void> {
   await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
-  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHbaFor(settings));
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
 }
 
@@ -90,6 +86,9 @@ export async function copySettingsFiles(account: OsAccount | null, from: string,
   }
 }
 
+const renderHbaFor = ({ tlsDirectory }: ServerSettings): string =>
+  renderHba(tlsDirectory === null ? 'password' : 'certificate');
+
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
 /**
@@ -98,9 +97,8 @@ const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this
  * certificates that this cluster does not have.
  */
 export async function adaptCopiedSettingsFiles(
-  account: OsAccount | null,
+  { account, settings }: ServerSpec,
   dataDirectory: string,
-  replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   const path = join(dataDirectory, 'postgresql.conf');
   const text = await readIfExists(path);
@@ -109,7 +107,7 @@ export async function adaptCopiedSettingsFiles(
     await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
     await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
   }
-  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHbaFor(settings));
 }
 
 /**
@@ -117,15 +115,14 @@ export async function adaptCopiedSettingsFiles(
  * include lines. A base backup omits a file that is a symbolic link on its source.
  */
 export async function createMissingSettingsFiles(
-  account: OsAccount | null,
+  { account, settings }: ServerSpec,
   dataDirectory: string,
-  replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   const config = join(dataDirectory, 'postgresql.conf');
   if (!(await exists(config))) await writeFileAtomically(account, config, '');
   if (!(await readIfExists(config)).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
   for (const [name, text] of [
-    ['pg_hba.conf', renderHba(replicationAuth)],
+    ['pg_hba.conf', renderHbaFor(settings)],
     ['pg_ident.conf', ''],
   ] as const) {
     const path = join(dataDirectory, name);

@@ -1,7 +1,6 @@
 // Uses the `postgres` binary to validate settings and to read their defaults, without starting a server.
 
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
-import { COMPRESSION_SETTINGS } from '@understudy/core/import';
 import { type CommandResult, type OsAccount, runCommand } from '@understudy/os';
 import type { PostgresProvider } from '../install/provider.ts';
 
@@ -64,20 +63,6 @@ export async function readBuiltInDefault(
   }
   builtInDefaults.set(key, value);
   return value;
-}
-
-/**
- * Returns PostgreSQL's error message if these binaries lack a compression method that the settings use, or else null.
- */
-export async function validateCompressionSupport(
-  provider: PostgresProvider,
-  account: OsAccount | null,
-  settings: Readonly<Record<string, string>>,
-): Promise<string | null> {
-  const used = COMPRESSION_SETTINGS.flatMap(name =>
-    settings[name] === undefined ? [] : [[name, settings[name]] as const],
-  );
-  return await validateSettings(provider, account, Object.fromEntries(used));
 }
 
 /** Returns true if the operating system has this locale. */

@@ -15,17 +15,16 @@ import {
 } from '@understudy/os';
 import { readdir, rename, rm } from '@understudy/os/fs';
 import { type Connection, withConnection } from '../client/connection.ts';
-import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
-import { ISOLATED_REPLICATION_SETTINGS, memberTlsFiles } from '../config/settings.ts';
+import { ISOLATED_REPLICATION_SETTINGS } from '../config/settings.ts';
 import {
   buildManagedConfigInputs,
   createMissingSettingsFiles,
   USER_CONFIG_FILES,
   writeManagedSettingsFiles,
 } from '../config/settings-files.ts';
-import type { ServerSpec } from '../config/spec.ts';
+import { type ServerSpec, superuserEndpointOfMember } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
@@ -68,14 +67,8 @@ const STALL_TIMEOUT_MS = 60_000;
  * the `fetchBackup` command, and the errors of withConnection.
  */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
-  const { credentials, settings } = spec;
   const { source, slotName, signal } = options;
-  const endpoint = {
-    host: source.host,
-    port: source.port,
-    ...superuserLoginWithFallbacks(credentials),
-    tls: memberTlsFiles(settings),
-  };
+  const endpoint = superuserEndpointOfMember(spec, source);
   const withSourceConnection: WithSourceConnection = use =>
     withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
   // Tablespaces are not supported. The tools restore them to their original paths. If the source runs on this machine,
@@ -150,20 +143,16 @@ async function assertUsableBackup(staging: string, systemId: string): Promise<vo
  * Replaces the backup's configuration files with the source's current ones. The backup's files may admit users who have
  * since been locked out, and the backup tool may have modified the files (Barman turns archiving off).
  */
-async function fetchSettingsFiles(
-  { account, settings }: ServerSpec,
-  connection: Connection,
-  staging: string,
-): Promise<void> {
+async function fetchSettingsFiles(spec: ServerSpec, connection: Connection, staging: string): Promise<void> {
   for (const name of USER_CONFIG_FILES) {
     const [[row] = []] = await connection.query(
       `SELECT pg_catalog.encode(pg_catalog.pg_read_binary_file('${name}', 0, 1 << 26, true), 'base64') AS content`,
     );
     const content = row?.['content'] ?? null;
     if (content === null) await rm(join(staging, name), { force: true });
-    else await writeFileAtomically(account, join(staging, name), Buffer.from(content, 'base64').toString());
+    else await writeFileAtomically(spec.account, join(staging, name), Buffer.from(content, 'base64').toString());
   }
-  await createMissingSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+  await createMissingSettingsFiles(spec, staging);
 }
 
 async function runStandbyUntilCaughtUp(

@@ -11,14 +11,20 @@ import {
 } from '@understudy/core/cluster';
 import { COMPRESSION_SETTINGS } from '@understudy/core/import';
 import { isLoopback } from '@understudy/core/routing';
-import { assertRoomFor, errnoOf, makePrivateDirectory, markBufferFreeable, writeFileAtomically } from '@understudy/os';
+import {
+  assertRoomFor,
+  isDiskFullError,
+  makePrivateDirectory,
+  markBufferFreeable,
+  writeFileAtomically,
+} from '@understudy/os';
 import { mkdir, symlink } from '@understudy/os/fs';
 import { type Extract, extract } from 'tar-stream';
 import { type Connection, type ConnectionOptions, type Endpoint, withConnection } from '../client/connection.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
 import { adaptCopiedSettingsFiles, createMissingSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
-import { validateCompressionSupport } from '../config/validate.ts';
+import { validateSettings } from '../config/validate.ts';
 import {
   type FileDigest,
   findManifestMismatches,
@@ -67,16 +73,15 @@ export interface CloneResult {
  *   `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
  */
 export async function cloneServer(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
-  const { account, settings } = spec;
+  const { account } = spec;
   const populate = async (staging: string): Promise<CloneResult> => {
     await makePrivateDirectory(account, staging);
     const source = cloneSourceEndpoint(spec, options);
     await assertCanCopy(spec, source, options);
     const retention = await retainWal(source, options.slotName, options.signal);
     const result = await receiveBaseBackup(spec, source, { ...options, retention }, staging).finally(retention.close);
-    const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
-    if (options.standbyOf) await adaptCopiedSettingsFiles(account, staging, replicationAuth);
-    else await createMissingSettingsFiles(account, staging, replicationAuth);
+    if (options.standbyOf) await adaptCopiedSettingsFiles(spec, staging);
+    else await createMissingSettingsFiles(spec, staging);
     await writeFileAtomically(account, join(staging, 'standby.signal'), '');
     await writeIsolatedServerSettings(spec, staging);
     return result;
@@ -89,7 +94,7 @@ export async function cloneServer(spec: ServerSpec, options: CloneOptions): Prom
 /** Converts any error of a copy into a PostgresError with a suitable code. */
 export function toCloneError(error: unknown, signal: AbortSignal | undefined): unknown {
   if (signal?.aborted) return new PostgresError('clone-aborted', 'the clone was aborted', { cause: error });
-  if (errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT')
+  if (isDiskFullError(error))
     return new PostgresError('disk-full', 'the disk is too small for the clone', { cause: error });
   if (error instanceof PostgresError) return error;
   return new PostgresError(
@@ -112,7 +117,7 @@ function cloneSourceEndpoint(spec: ServerSpec, { source, standbyOf }: CloneOptio
 const connectionOptions = (signal: AbortSignal | undefined): ConnectionOptions => ({
   timeoutMs: null,
   applicationName: 'understudy_clone',
-  ...(signal && { signal }),
+  signal,
 });
 
 interface BaseBackupOptions extends Pick<CloneOptions, 'onProgress' | 'signal'> {
@@ -204,42 +209,34 @@ export async function assertCanCopy(
   source: Endpoint,
   { systemId, signal }: { readonly systemId: string | null; readonly signal?: AbortSignal },
 ): Promise<void> {
-  await withConnection(source, connectionOptions(signal), connection =>
-    assertSourceIsCompatible(connection, spec, systemId),
-  );
-}
-
-async function assertSourceIsCompatible(
-  connection: Connection,
-  spec: ServerSpec,
-  systemId: string | null,
-): Promise<void> {
-  const [system] = await connection.query('IDENTIFY_SYSTEM');
-  const [version] = await connection.query("SELECT pg_catalog.current_setting('server_version_num') AS version");
-  const sourceSystemId = system?.[0]?.['systemid'];
-  if (systemId !== null && sourceSystemId !== systemId) {
-    throw new PostgresError(
-      'system-identifier-mismatch',
-      `the source belongs to another cluster: its system identifier is ${sourceSystemId}, not ${systemId}`,
-    );
-  }
-  const major = Math.floor(Number(version?.[0]?.['version']) / 10_000);
-  if (major !== spec.provider.version.major) {
-    throw new PostgresError(
-      'data-directory-version',
-      `the source is PostgreSQL ${major}, the binaries here are PostgreSQL ${spec.provider.version.text}`,
-    );
-  }
-  const names = COMPRESSION_SETTINGS.map(name => `'${name}'`).join(', ');
-  const [rows] = await connection.query(`SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${names})`);
-  const compressionSettings = Object.fromEntries((rows ?? []).map(row => [row['name'] ?? '', row['setting'] ?? '']));
-  const problem = await validateCompressionSupport(spec.provider, spec.account, compressionSettings);
-  if (problem !== null) {
-    throw new PostgresError(
-      'clone-failed',
-      `the programs in ${spec.provider.binDirectory} were built without the compression method that the source uses: ${problem}`,
-    );
-  }
+  await withConnection(source, connectionOptions(signal), async connection => {
+    const [system] = await connection.query('IDENTIFY_SYSTEM');
+    const [version] = await connection.query("SELECT pg_catalog.current_setting('server_version_num') AS version");
+    const sourceSystemId = system?.[0]?.['systemid'];
+    if (systemId !== null && sourceSystemId !== systemId) {
+      throw new PostgresError(
+        'system-identifier-mismatch',
+        `the source belongs to another cluster: its system identifier is ${sourceSystemId}, not ${systemId}`,
+      );
+    }
+    const major = Math.floor(Number(version?.[0]?.['version']) / 10_000);
+    if (major !== spec.provider.version.major) {
+      throw new PostgresError(
+        'data-directory-version',
+        `the source is PostgreSQL ${major}, the binaries here are PostgreSQL ${spec.provider.version.text}`,
+      );
+    }
+    const names = COMPRESSION_SETTINGS.map(name => `'${name}'`).join(', ');
+    const [rows] = await connection.query(`SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${names})`);
+    const compressionSettings = Object.fromEntries((rows ?? []).map(row => [row['name'] ?? '', row['setting'] ?? '']));
+    const problem = await validateSettings(spec.provider, spec.account, compressionSettings);
+    if (problem !== null) {
+      throw new PostgresError(
+        'clone-failed',
+        `the programs in ${spec.provider.binDirectory} were built without the compression method that the source uses: ${problem}`,
+      );
+    }
+  });
 }
 
 /** The amount of data that may wait for the disk before the stream is paused. */

@@ -17,10 +17,10 @@ import { type FSWatcher, rm, watch } from '@understudy/os/fs';
 import pg from 'pg';
 import { ADMIN_APPLICATION_NAME, type Connection, type Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
-import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
+import { removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { ISOLATED_REPLICATION_SETTINGS, type Upstream } from '../config/settings.ts';
-import { writeManagedSettingsFiles } from '../config/settings-files.ts';
+import { buildManagedConfigInputs, writeManagedSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
@@ -221,20 +221,15 @@ export class ImportStandby {
   }
 
   async #configure(): Promise<void> {
-    const { account, paths, provider, settings } = this.#spec;
+    const { account, paths, settings } = this.#spec;
     const { host, port, user = null, password, tls } = this.#source;
     const name = this.#slotName;
     const source = { hosts: [{ host, port }], user, tls: tls && 'mode' in tls ? tls : null };
     const upstream: Upstream = { host, port, applicationName: name, slotName: name, source };
-    await writeManagedSettingsFiles({
-      account,
-      dataDirectory: paths.dataDirectory,
-      major: provider.version.major,
-      // The source knows nothing of this cluster's certificates.
-      settings: { ...settings, tlsDirectory: null },
-      passfile: passfilePath(paths.passfileDirectory, name),
-      replication: { ...ISOLATED_REPLICATION_SETTINGS, upstream },
-    });
+    // The source knows nothing of this cluster's certificates.
+    const withoutTls = { ...this.#spec, settings: { ...settings, tlsDirectory: null } };
+    const replication = { ...ISOLATED_REPLICATION_SETTINGS, upstream };
+    await writeManagedSettingsFiles(buildManagedConfigInputs(withoutTls, replication));
     await writePassfile(account, paths.passfileDirectory, name, password);
   }
 

@@ -45,7 +45,7 @@ export async function writeNewDataDirectory(
   directory: string,
   statements: readonly string[] = [],
 ): Promise<void> {
-  const { account, credentials, settings } = options;
+  const { credentials, settings } = options;
   const args = [`--username=${credentials.superuserRole}`, ...INITDB_ARGS];
   await runInitdb(options, [...args, ...(await chooseLocaleOptions(options))], directory);
   await runStatements(options, directory, 'postgres', setupStatements(options.provider.version.major));
@@ -55,7 +55,7 @@ export async function writeNewDataDirectory(
     ...statements,
   ];
   await runStatements(options, directory, AGENT_DATABASE, ownStatements, controlFileSettings(settings));
-  await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
+  await installSettingsFiles(options, directory);
   await writeIsolatedServerSettings(options, directory);
 }
 
@@ -86,7 +86,7 @@ async function runInitdb(options: InitdbOptions, args: readonly string[], target
   try {
     const result = await runCommand(account, provider.initdb, ['-D', directory, ...args], {
       timeoutMs: INITDB_TIMEOUT_MS,
-      ...(signal && { signal }),
+      signal,
     });
     if (result.exitCode === 0) return await rename(directory, target);
     throw new PostgresError(
@@ -133,7 +133,7 @@ async function runStatements(
     databases: [database],
     statements,
     settings: ['fsync=off', ...settings],
-    ...(signal && { signal }),
+    signal,
   });
 }
 

@@ -43,7 +43,7 @@ export async function retainWal(
 }
 
 async function createSlots(source: Endpoint, lastingSlot: string | null, signal: AbortSignal | undefined) {
-  const options = { timeoutMs: QUERY_TIMEOUT_MS, ...(signal && { signal }) };
+  const options = { timeoutMs: QUERY_TIMEOUT_MS, signal };
   const connection = await openConnection(source, options);
   const slot = `understudy_copy_${randomBytes(4).toString('hex')}`;
   // Any error drops a session's temporary slots, and errors are expected for the lasting slot.

@@ -87,9 +87,7 @@ const findLayout = (bytes: Buffer): ControlLayout | null =>
  */
 const MAX_BACKENDS = 262_143;
 
-function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStandbySettings'] {
-  const layout = findLayout(bytes);
-  if (layout === null) return null;
+function parseRequiredStandbySettings(bytes: Buffer, layout: ControlLayout): ControlFile['requiredStandbySettings'] {
   const offset = layout.minRecoveryPoint + OFFSETS_FROM_MIN_RECOVERY_POINT.requiredSettings;
   const read = (i: number): number => bytes.readInt32LE(offset + 4 * i);
   const values = HOT_STANDBY_SETTINGS.map((name, i) => [name, read(i)] as const);
@@ -97,9 +95,7 @@ function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStand
   return isPlausible ? Object.fromEntries(values) : null;
 }
 
-function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
-  const layout = findLayout(bytes);
-  if (layout === null) return null;
+function parseRecoveryFields(bytes: Buffer, layout: ControlLayout): ControlFile['recovery'] {
   const minRecoveryOffset = layout.minRecoveryPoint;
   return {
     minRecoveryLsn: bytes.readBigUInt64LE(minRecoveryOffset),
@@ -129,14 +125,15 @@ export function parseControlFile(bytes: Buffer): ControlFile {
   if (version < OLDEST_CONTROL_VERSION || version > 9999 || state === undefined) {
     throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
   }
+  const layout = findLayout(bytes);
   return {
     systemId: bytes.readBigUInt64LE(0).toString(),
     state,
     checkpointLsn: bytes.readBigUInt64LE(32),
     redoLsn: bytes.readBigUInt64LE(40),
     timeline: bytes.readUInt32LE(48),
-    requiredStandbySettings: parseRequiredStandbySettings(bytes),
-    recovery: parseRecoveryFields(bytes),
+    requiredStandbySettings: layout && parseRequiredStandbySettings(bytes, layout),
+    recovery: layout && parseRecoveryFields(bytes, layout),
   };
 }
 

@@ -62,20 +62,11 @@ export async function chooseClusterDirectory(options: {
   readonly account: OsAccount | null;
 }): Promise<ChosenClusterDirectory> {
   const { explicitDirectory, defaultDirectory, cluster, account } = options;
-  if (explicitDirectory !== null) {
-    if (await canAccessDirectory(account, explicitDirectory, 'enter'))
-      return { path: explicitDirectory, fallbackReason: null };
-    throw new PostgresError(
-      'data-directory-unreachable',
-      `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicitDirectory}`,
-    );
-  }
-  if (await canAccessDirectory(account, defaultDirectory, 'enter'))
-    return { path: defaultDirectory, fallbackReason: null };
-  return {
-    path: join('/var/lib/understudy', cluster),
-    fallbackReason: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
-  };
+  const path = explicitDirectory ?? defaultDirectory;
+  if (await canAccessDirectory(account, path, 'enter')) return { path, fallbackReason: null };
+  const reason = `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${path}`;
+  if (explicitDirectory !== null) throw new PostgresError('data-directory-unreachable', reason);
+  return { path: join('/var/lib/understudy', cluster), fallbackReason: reason };
 }
 
 /**

@@ -45,7 +45,7 @@ export function formatTimelineHistory(history: TimelineHistory): string {
  */
 export async function readTimelineHistory(dataDirectory: string, timeline: number): Promise<TimelineHistory> {
   if (timeline === 1) return [];
-  const path = join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline));
+  const path = historyPath(dataDirectory, timeline);
   try {
     return parseTimelineHistory(await readFile(path, 'utf8'));
   } catch (error) {
@@ -75,7 +75,7 @@ export async function correctPromotedHistory(account: OsAccount | null, dataDire
   const corrected = withoutUnreachedTimelines(history);
   if (corrected === history) return;
   const text = formatTimelineHistory(corrected);
-  await writeFileAtomically(account, join(dataDirectory, 'pg_wal', timelineHistoryFileName(newestTimeline)), text);
+  await writeFileAtomically(account, historyPath(dataDirectory, newestTimeline), text);
 }
 
 /**
@@ -163,15 +163,11 @@ export async function reservePromotionTimeline(
   if (targetTimeline === highestKnown + 1) return;
   // A promotion starts the new history file with a copy of its parent's, including comments (writeTimeLineHistory in
   // timeline.c). No replica can therefore fetch the new file without the ID.
-  const parentPath = join(dataDirectory, 'pg_wal', timelineHistoryFileName(highestKnown));
+  const parentPath = historyPath(dataDirectory, highestKnown);
   const parentText = await readIfExists(parentPath);
   await writeFileAtomically(account, parentPath, `${parentText}${ID_COMMENT}${randomBytes(8).toString('hex')}\n`);
   for (let timeline = highestKnown + 1; timeline < targetTimeline; timeline += 1) {
-    await writeFileAtomically(
-      account,
-      join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline)),
-      PLACEHOLDER_TEXT,
-    );
+    await writeFileAtomically(account, historyPath(dataDirectory, timeline), PLACEHOLDER_TEXT);
   }
 }
 
@@ -183,6 +179,9 @@ export async function reservePromotionTimeline(
 export async function removeUnusedTimelinePlaceholders(dataDirectory: string): Promise<void> {
   const { newestTimeline, placeholderTimelines } = await summarizeHistoryFiles(dataDirectory);
   for (const timeline of placeholderTimelines.filter(number => number > newestTimeline)) {
-    await rm(join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline)), { force: true });
+    await rm(historyPath(dataDirectory, timeline), { force: true });
   }
 }
+
+const historyPath = (dataDirectory: string, timeline: number): string =>
+  join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline));

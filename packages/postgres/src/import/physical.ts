@@ -195,7 +195,7 @@ async function copyFiles(
   retention: WalRetention,
   options: PhysicalImportOptions,
 ): Promise<void> {
-  const { account, settings, paths } = copy;
+  const { account, paths } = copy;
   const directory = paths.dataDirectory;
   await rm(directory, { recursive: true, force: true });
   await makePrivateDirectory(account, directory);
@@ -203,7 +203,7 @@ async function copyFiles(
   for (const name of ['postgresql.conf', 'postgresql.auto.conf', 'pg_ident.conf', 'standby.signal'])
     await writeFileAtomically(account, join(directory, name), '');
   await writeInheritedSettingsFile(account, directory, options.getInheritedSettings());
-  await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
+  await installSettingsFiles(copy, directory);
   if (options.checkCopy !== null) await withHotStandby(copy, source, options.signal, options.checkCopy);
 }
 

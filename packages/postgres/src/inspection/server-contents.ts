@@ -86,7 +86,7 @@ export async function inspectServerContents(
   { searchesForLz4, signal }: ContentsInspectionOptions,
 ): Promise<ServerContents> {
   const endpoint: Endpoint = { ...server, protocol: 'sql' };
-  const limits = { timeoutMs: TIMEOUT_MS, ...(signal && { signal }) };
+  const limits = { timeoutMs: TIMEOUT_MS, signal };
   const query = (sql: string) => queryOnce<'name' | 'value'>(endpoint, limits, sql);
   const [factRows, scopedSettings = [], slots] = await query(SERVER_SQL);
   const facts = getFirstRow(factRows);
@@ -117,7 +117,7 @@ async function inspectDatabase(
   let isConnected = false;
   let connectionError: string | null = null;
   let search: Lz4Search = { found: [], unreadable: [] };
-  const options = { timeoutMs: searchesForLz4 ? SEARCH_TIMEOUT_MS : TIMEOUT_MS, ...(signal && { signal }) };
+  const options = { timeoutMs: searchesForLz4 ? SEARCH_TIMEOUT_MS : TIMEOUT_MS, signal };
   const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], columnOptions] =
     await withConnection(endpoint, options, async connection => {
       isConnected = true;

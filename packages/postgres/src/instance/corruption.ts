@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { succeeds } from '@understudy/os';
 import { type FileHandle, open, readdir, stat } from '@understudy/os/fs';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Endpoint, queryOnce } from '../client/connection.ts';
 import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
 import { readLogFromOffset } from './log-file.ts';
 
@@ -294,7 +294,6 @@ export class CorruptionScan {
 
   async #queryValue(database: string | null, sql: string): Promise<string | null> {
     const endpoint = { ...this.#options.endpoint(), ...(database === null ? {} : { database }) };
-    const runQuery = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
-    return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, runQuery))[0]?.[0]?.['name'] ?? null;
+    return (await queryOnce(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, sql))[0]?.[0]?.['name'] ?? null;
   }
 }

@@ -60,10 +60,7 @@ export async function rotateLog(path: string, limitBytes: number = LOG_LIMIT_BYT
 }
 
 export async function readLogSize(path: string): Promise<number> {
-  return await stat(path).then(
-    info => info.size,
-    () => 0,
-  );
+  return (await stat(path).catch(() => null))?.size ?? 0;
 }
 
 /** Returns at most the last 4 KiB of what was logged from `offset` on. */

@@ -186,23 +186,15 @@ export class ManagedObjectReconciler {
       restored.push(`the database ${AGENT_DATABASE}`);
     }
     if (database?.['here'] !== 't') return { restored, needsReconnect: true };
+    const { password } = deriveAgentLogin(this.#credentials);
     const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
     // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated.
     // Otherwise a call would reset the role to a password from before a rotation.
-    if (
-      !functions ||
-      !this.#isIntactAndHasPassword(functions, {
-        name: 'restore_agent()',
-        password: deriveAgentLogin(this.#credentials).password,
-      })
-    ) {
+    if (!functions || !this.#isIntactAndHasPassword(functions, { name: 'restore_agent()', password })) {
       const dropStatements = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
         signature => `DROP FUNCTION IF EXISTS understudy.${signature}`,
       );
-      for (const statement of [
-        ...dropStatements,
-        ...managedSchemaStatements(createScramVerifier(deriveAgentLogin(this.#credentials).password)),
-      ])
+      for (const statement of [...dropStatements, ...managedSchemaStatements(createScramVerifier(password))])
         await connection.query(statement);
       restored.push('the functions of the schema understudy, and who may use them');
     }

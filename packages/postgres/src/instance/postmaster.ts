@@ -15,6 +15,7 @@ import {
   postgresEnvironment,
   raceTimeout,
   spawnOptionsForAccount,
+  succeeds,
 } from '@understudy/os';
 import { readdir, realpath, rm } from '@understudy/os/fs';
 import { formatSocketDirectories, isSocketFile, socketDirectory, socketPath } from '../client/unix-socket.ts';
@@ -79,12 +80,10 @@ export async function spawnPostmaster(
         stdio: ['ignore', log.fd, log.fd],
       },
     );
-    const pid = await new Promise<number>((resolve, reject) => {
-      child.once('error', error =>
-        reject(new PostgresError('start-failed', `${provider.postgres} cannot be run`, { cause: error })),
-      );
-      child.once('spawn', () => resolve(child.pid as number));
+    await once(child, 'spawn').catch((cause: unknown) => {
+      throw new PostgresError('start-failed', `${provider.postgres} cannot be run`, { cause });
     });
+    const pid = child.pid as number;
     const exited = new Promise<PostmasterExit>(resolve => {
       child.once('exit', (exitCode, signal) => resolve({ pid, exitCode, signal }));
     });
@@ -126,12 +125,9 @@ export async function findListeningPostmasterPid(dataDirectory: string): Promise
   if ((await realpath(file.dataDirectory).catch(() => null)) !== (await realpath(dataDirectory))) return null;
   const path = file.socketDirectory && socketPath(file.socketDirectory, file.port);
   const socket = path ? connect(path) : connect(file.port, '127.0.0.1');
-  return await once(socket, 'connect', { signal: AbortSignal.timeout(CONNECT_TIMEOUT_MS) })
-    .then(
-      () => file.pid,
-      () => null,
-    )
-    .finally(() => socket.destroy());
+  const isListening = await succeeds(once(socket, 'connect', { signal: AbortSignal.timeout(CONNECT_TIMEOUT_MS) }));
+  socket.destroy();
+  return isListening ? file.pid : null;
 }
 
 /** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */

@@ -23,7 +23,7 @@ export interface SingleUserOptions {
   readonly databases?: readonly string[];
   /** Additional settings for this run, as `name=value`. */
   readonly settings?: readonly string[];
-  readonly signal?: AbortSignal;
+  readonly signal?: AbortSignal | undefined;
 }
 
 export interface SingleUserResult {
@@ -60,7 +60,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       account,
       provider.postgres,
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, '--', database],
-      { input, timeoutMs: RECOVERY_SILENCE_TIMEOUT_MS, logsProgress: true, ...(signal ? { signal } : {}) },
+      { input, timeoutMs: RECOVERY_SILENCE_TIMEOUT_MS, logsProgress: true, signal },
     );
     // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come
     // from an attempt that then failed because the database does not exist.

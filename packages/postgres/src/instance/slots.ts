@@ -2,7 +2,14 @@
 
 import { once } from 'node:events';
 import { formatLsn, type HandedOverSlot, type Lsn, parseLsn, type ReplicationSlot } from '@understudy/core/cluster';
-import { type Connection, type Endpoint, type QueryRow, queryOnce, withConnection } from '../client/connection.ts';
+import {
+  type Connection,
+  type CopyInConnection,
+  type Endpoint,
+  type QueryRow,
+  queryOnce,
+  withConnection,
+} from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import { readFormerPrimarySlots } from '../formats/slot-files.ts';
@@ -119,7 +126,7 @@ export async function setSlotHorizon(connection: Connection, name: string, catal
   );
   const nextXid = BigInt(snapshot?.[0]?.['xid'] ?? 0);
   const [system] = await connection.query('IDENTIFY_SYSTEM');
-  const wire = connection.client.connection as unknown as CopyConnection;
+  const wire = connection.client.connection as Connection['client']['connection'] & CopyInConnection;
   const started = once(wire, 'replicationStart');
   const finished = connection.query(`START_REPLICATION SLOT "${name}" PHYSICAL ${system?.[0]?.['xlogpos']}`);
   await Promise.race([started, finished]);
@@ -130,12 +137,6 @@ export async function setSlotHorizon(connection: Connection, name: string, catal
     wire.sendCopyFromChunk(encodeHotStandbyFeedback(nextXid + BigInt.asIntN(32, BigInt(catalogXmin) - nextXid)));
   wire.endCopyFrom();
   await finished;
-}
-
-/** The methods of the driver's connection that its type declarations leave out. */
-interface CopyConnection extends NodeJS.EventEmitter {
-  sendCopyFromChunk(data: Buffer): void;
-  endCopyFrom(): void;
 }
 
 /** Encodes a feedback message without a time or an xmin. `catalogXmin` includes the epoch; 0 means none. */

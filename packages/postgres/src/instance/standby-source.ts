@@ -14,7 +14,7 @@ import {
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceServer } from '@understudy/core/failover';
-import { pollUntil } from '@understudy/os';
+import { pollUntil, succeeds } from '@understudy/os';
 import pg from 'pg';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
@@ -174,11 +174,7 @@ const SLOT_RELEASE_WAIT = { timeoutMs: 1500, intervalMs: 100 };
 
 /** Drops the standby cluster's slot on a source server. Throws `query-failed` if it stays in use. */
 export async function dropSlotOnSourceServer(connection: Connection, slot: string): Promise<void> {
-  const tryDrop = () =>
-    dropSlot(connection, slot).then(
-      () => true,
-      () => null,
-    );
+  const tryDrop = async () => (await succeeds(dropSlot(connection, slot))) || null;
   if (!(await pollUntil(tryDrop, SLOT_RELEASE_WAIT))) await dropSlot(connection, slot);
 }
 

@@ -1,6 +1,6 @@
 // Reads a server's operational statistics, for status output and metrics.
 
-import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import { type Endpoint, type QueryRow, queryOnce } from '../client/connection.ts';
 
 /**
  * Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID
@@ -74,15 +74,9 @@ const serverStatsSql = (major: number): string => {
  * Reads the statistics of a running server. Needs a superuser, and throws connection errors.
  */
 export async function readServerStatistics(endpoint: Endpoint, major: number): Promise<ServerStatistics> {
-  const queryAll = (connection: Connection): ReturnType<Connection['query']> =>
-    connection.query(
-      [serverStatsSql(major), DATABASES_SQL, SESSIONS_SQL, SLOTS_SQL, LOCK_WAITS_SQL, ORIGINS_SQL].join(';'),
-    );
-  const [server, databases = [], sessions = [], slots = [], waiting, origins = []] = await withConnection(
-    endpoint,
-    { timeoutMs: TIMEOUT_MS },
-    queryAll,
-  );
+  const sql = [serverStatsSql(major), DATABASES_SQL, SESSIONS_SQL, SLOTS_SQL, LOCK_WAITS_SQL, ORIGINS_SQL].join(';');
+  const results = await queryOnce(endpoint, { timeoutMs: TIMEOUT_MS }, sql);
+  const [server, databases = [], sessions = [], slots = [], waiting, origins = []] = results;
   const readNumber = (row: QueryRow | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
   const row = server?.[0];
   return {

@@ -2,6 +2,7 @@
 // them logged temporarily, and the operator is warned about everything else.
 
 import { isMaintainedOnEveryMember } from '@understudy/core/failover';
+import { formatNameList } from '@understudy/core/import';
 import { succeeds } from '@understudy/os';
 import { type Connection, type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
 
@@ -40,17 +41,9 @@ export interface UnloggedRelation {
   readonly kind: 'TABLE' | 'SEQUENCE';
 }
 
-/** `formatAbbreviatedNameList` shows at most this many names, followed by the number of remaining ones. */
-const MAX_LISTED_NAMES = 10;
-
-export function formatAbbreviatedNameList(names: readonly string[]): string {
-  const rest = names.length - MAX_LISTED_NAMES;
-  return `${names.slice(0, MAX_LISTED_NAMES).join(', ')}${rest > 0 ? ` and ${rest} more` : ''}`;
-}
-
 /** Formats relation names for a message. */
 export function formatRelationNames(relations: readonly UnloggedRelation[]): string {
-  return formatAbbreviatedNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
+  return formatNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
 }
 
 /**
@@ -121,44 +114,30 @@ const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepare
 export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
   const queryValues = async (database: string | null, sql: string): Promise<readonly string[]> => {
     const target = database === null ? endpoint : { ...endpoint, database };
-    const runQuery = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
-    return ((await withConnection(target, { timeoutMs: WARNING_QUERY_TIMEOUT_MS }, runQuery))[0] ?? []).map(
-      row => row['name'] ?? row['sessions'] ?? '',
-    );
+    const [rows = []] = await queryOnce(target, { timeoutMs: WARNING_QUERY_TIMEOUT_MS }, sql);
+    return rows.map(row => row['name'] ?? row['sessions'] ?? '');
   };
   const { preserved, lost } = await listUnloggedRelations(endpoint);
   const databases = await queryValues(null, CONNECTABLE_DATABASES_SQL);
   const tempTableWarnings = await Promise.all(
     databases.map(async database => {
       const sessions = Number((await queryValues(database, TEMP_TABLE_SESSION_COUNT_SQL))[0]);
-      return sessions === 0
-        ? []
-        : [
-            `${sessions} session${sessions === 1 ? '' : 's'} of database ${database} with temporary tables will LOSE them.`,
-          ];
+      return (
+        sessions !== 0 &&
+        `${sessions} session${sessions === 1 ? '' : 's'} of database ${database} with temporary tables will LOSE them.`
+      );
     }),
   );
   const physicalSlots = (await queryValues(null, PHYSICAL_SLOTS_SQL)).filter(name => !isMaintainedOnEveryMember(name));
   const prepared = await queryValues(null, PREPARED_TRANSACTIONS_SQL);
   return [
-    ...(lost.length === 0
-      ? []
-      : [
-          `Unlogged tables are EMPTIED, because they are large: ${formatRelationNames(lost)}. ALTER TABLE … SET LOGGED keeps them.`,
-        ]),
-    ...(preserved.length === 0
-      ? []
-      : [
-          `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
-        ]),
-    ...tempTableWarnings.flat(),
-    ...(physicalSlots.length === 0
-      ? []
-      : [
-          `Physical slots of other programs do not move to the new primary: ${formatAbbreviatedNameList(physicalSlots)}. The old primary drops those that stay unused for a minute.`,
-        ]),
-    ...(prepared.length === 0
-      ? []
-      : [`Prepared transactions stay open, with all their locks: ${formatAbbreviatedNameList(prepared)}.`]),
-  ];
+    lost.length > 0 &&
+      `Unlogged tables are EMPTIED, because they are large: ${formatRelationNames(lost)}. ALTER TABLE … SET LOGGED keeps them.`,
+    preserved.length > 0 &&
+      `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
+    ...tempTableWarnings,
+    physicalSlots.length > 0 &&
+      `Physical slots of other programs do not move to the new primary: ${formatNameList(physicalSlots)}. The old primary drops those that stay unused for a minute.`,
+    prepared.length > 0 && `Prepared transactions stay open, with all their locks: ${formatNameList(prepared)}.`,
+  ].filter(warning => warning !== false);
 }

@@ -13,9 +13,7 @@ import { parseWalSegmentName, walSegmentName, walSegmentStart } from '@understud
 import { chownToAccount, syncDirectory, syncTree, writeFileAtomically } from '@understudy/os';
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from '@understudy/os/fs';
 import { openConnection } from '../client/connection.ts';
-import { superuserLoginWithFallbacks } from '../client/credentials.ts';
-import { memberTlsFiles } from '../config/settings.ts';
-import type { ServerSpec } from '../config/spec.ts';
+import { type ServerSpec, superuserEndpointOfMember } from '../config/spec.ts';
 import { withMinRecoveryPoint } from '../formats/control-file.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
 import { fenceServer } from '../instance/fence.ts';
@@ -87,14 +85,9 @@ export async function rewindServer(
   const connectionOptions = (timeoutMs: number) => ({
     timeoutMs: timeoutMs * timeoutFactor,
     applicationName: 'understudy_rewind',
-    ...(signal ? { signal } : {}),
+    signal,
   });
-  const endpoint = {
-    host: address.host,
-    port: address.port,
-    ...superuserLoginWithFallbacks(spec.credentials),
-    tls: memberTlsFiles(spec.settings),
-  };
+  const endpoint = superuserEndpointOfMember(spec, address);
   const connection = await openConnection(endpoint, connectionOptions(CONNECT_TIMEOUT_MS));
   const query: SourceQueryRunner = text =>
     connection.runWithTimeout(connectionOptions(QUERY_TIMEOUT_MS), () => connection.queryRows(text));

@@ -18,7 +18,7 @@ export async function runStatements<NotNull extends string = never>(
 ): Promise<readonly QueryRow<NotNull>[]> {
   return await withConnection(
     { ...endpoint, protocol: 'sql' },
-    { applicationName: 'understudy_copy', timeoutMs, ...(signal && { signal }) },
+    { applicationName: 'understudy_copy', timeoutMs, signal },
     async connection => {
       let rows: readonly QueryRow<NotNull>[] = [];
       for (const statement of statements) [rows = []] = await connection.query<NotNull>(statement);
