@@ -28,6 +28,7 @@ import {
   formatLsn,
   type Lsn,
   parseLsn,
+  pick,
   type TimelineHistory,
   type WalPositionJson,
   walPositionFromJson,
@@ -474,21 +475,11 @@ function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
 
 const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';
 
-export function toArchivedBackup({
-  id,
-  timeline,
-  startLsn,
-  endLsn,
-  endedAtMs,
-  basedOn,
-  replaces,
-}: BackupRecord): ArchivedBackup {
+export function toArchivedBackup({ basedOn, replaces, ...record }: BackupRecord): ArchivedBackup {
   return {
-    id,
-    timeline,
-    startLsn: parseLsn(startLsn),
-    endLsn: parseLsn(endLsn),
-    endedAtMs,
+    ...pick(record, 'id', 'timeline', 'endedAtMs'),
+    startLsn: parseLsn(record.startLsn),
+    endLsn: parseLsn(record.endLsn),
     ...(basedOn && { basedOn }),
     ...(replaces && { replaces }),
   };

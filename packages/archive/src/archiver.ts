@@ -100,12 +100,10 @@ export class Archiver {
     this.#topology = topology;
     this.#send = send;
     this.#mayCreate = options.isNewArchive;
-    const { backupIntervalMs, retentionMs, verifyIntervalMs, verifyOptions, credentials } = options;
     this.#backupScheduler = new BackupScheduler({
-      backupIntervalMs,
-      retentionMs,
-      verifyIntervalMs,
-      verify: archive => verifyRestore(archive, credentials, verifyOptions, this.#stopController.signal),
+      ...options,
+      verify: archive =>
+        verifyRestore(archive, options.credentials, options.verifyOptions, this.#stopController.signal),
       endpointOf: server => this.#endpoint(server),
       emit: (kind, member, message) => {
         this.#emit(kind, member, message);

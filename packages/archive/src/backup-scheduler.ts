@@ -25,7 +25,7 @@ import { type Archive, type BackupRecord } from './archive.ts';
 import { type BackupOptions, takeBackupToArchive } from './base-backup.ts';
 import { checkArchive } from './check-archive.ts';
 import { type ArchiveInventory, assessInventory, EMPTY_INVENTORY, readInventory } from './inventory.ts';
-import type { ArchiverTopology, ClusterServerAddress } from './messages.ts';
+import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from './messages.ts';
 import { isDamageError, isOutageError } from './storage/storage.ts';
 import { TestRestoreSkipped } from './verify-restore.ts';
 
@@ -41,11 +41,8 @@ const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 /** Delay before a test restore that has failed repeatedly is retried. */
 const TEST_RESTORE_RETRY_MS = 3_600_000;
 
-export interface BackupSchedulerOptions {
-  readonly backupIntervalMs: number;
-  readonly retentionMs: number;
-  /** Interval between test restores. */
-  readonly verifyIntervalMs: number;
+export interface BackupSchedulerOptions
+  extends Pick<ArchiverOptions, 'backupIntervalMs' | 'retentionMs' | 'verifyIntervalMs'> {
   /**
    * Runs a test restore: restores the archive's latest state into a temporary directory. Throws if the restore fails.
    */

@@ -69,7 +69,7 @@ export async function replayWithRestartpoints(
   const { exitCode, stderr } = await runCommand(account, provider.postgres, ['-D', directory, ...args], {
     timeoutMs: RECOVERY_SILENCE_TIMEOUT_MS,
     logsProgress: true,
-    ...(signal && { signal }),
+    signal,
   });
   signal?.throwIfAborted();
   await rm(hbaFile);

@@ -65,7 +65,13 @@ async function findDamagedWal(
 ): Promise<ReadonlyMap<string, string>> {
   const problems = new Map<string, string>();
   const plan = planLongestRecovery(listing);
-  const failure = plan && (await findRecordDamage(archive, plan, signal));
+  let failure: DamagedSegmentError | null = null;
+  try {
+    if (plan) await checkArchivedRecords(archive, plan.backup.startLsn, plan.segments, signal);
+  } catch (error) {
+    if (!(error instanceof DamagedSegmentError)) throw error;
+    failure = error;
+  }
   if (failure?.code === 'archive-damaged')
     for (const { name } of failure.segment.parts) problems.set(name, failure.message);
   const scannedSegments = plan?.segments.filter(({ startLsn }) => !failure || startLsn <= failure.segment.startLsn);
@@ -92,14 +98,9 @@ async function findBackupDamage(archive: Archive, record: BackupRecord, signal?:
   } catch (error) {
     signal?.throwIfAborted();
     if (error instanceof ArchiveError && error.code === 'archive-unreachable') throw error;
-    return (await hasExpired(archive, record.id))
-      ? null
-      : `the base backup ${record.id} is damaged: ${formatErrorWithDetail(error as Error)}`;
+    const hasExpired = !(await archive.listBackups()).some(({ id }) => id === record.id);
+    return hasExpired ? null : `the base backup ${record.id} is damaged: ${formatErrorWithDetail(error as Error)}`;
   }
-}
-
-async function hasExpired(archive: Archive, backupId: string): Promise<boolean> {
-  return !(await archive.listBackups()).some(({ id }) => id === backupId);
 }
 
 /** Returns the recovery to the newest state from the oldest backup that leads there, or null if none does. */
@@ -109,20 +110,6 @@ function planLongestRecovery(listing: ArchiveListing): RecoveryPlan | null {
     if (result.ok) return result.plan;
   }
   return null;
-}
-
-async function findRecordDamage(
-  archive: Archive,
-  plan: RecoveryPlan,
-  signal?: AbortSignal,
-): Promise<DamagedSegmentError | null> {
-  try {
-    await checkArchivedRecords(archive, plan.backup.startLsn, plan.segments, signal);
-    return null;
-  } catch (error) {
-    if (error instanceof DamagedSegmentError) return error;
-    throw error;
-  }
 }
 
 async function findLastingGaps(archive: Archive): Promise<readonly string[]> {

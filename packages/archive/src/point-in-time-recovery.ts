@@ -187,7 +187,7 @@ async function restoreFromSource(
         provider,
         directory: tempPath,
         statements,
-        ...(signal && { signal }),
+        signal,
         settings: [...settings, 'recovery_target_action=promote', ...targetSettings],
       });
       return output;

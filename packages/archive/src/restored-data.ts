@@ -137,7 +137,7 @@ export async function queryRestoredData(
       'local_preload_libraries=',
     ],
     ...(database !== null && { databases: [database] }),
-    ...(signal && { signal }),
+    signal,
   });
   return values;
 }

@@ -8,7 +8,7 @@ import type { RecoverySegment } from '@understudy/core/archive';
 import { type Lsn } from '@understudy/core/cluster';
 import { clearTablespaceLocations } from '@understudy/core/wal';
 import { chownToAccount, exists, makePrivateDirectory, type OsAccount } from '@understudy/os';
-import { mkdir, readdir, rename, rm, writeFile } from '@understudy/os/fs';
+import { readdir, rename, rm, writeFile } from '@understudy/os/fs';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { abortableSleep } from './wal-session.ts';
@@ -132,10 +132,7 @@ export class RecoveryWalFeeder {
     const leftovers = (await readdir(this.#parentDirectory)).filter(name => name.startsWith(DIRECTORY_PREFIX));
     for (const name of leftovers) await rm(join(this.#parentDirectory, name), { recursive: true, force: true });
     await makePrivateDirectory(this.#account, this.#spoolDirectory);
-    for (const name of ['ready', 'taken']) {
-      await mkdir(join(this.#spoolDirectory, name), { mode: 0o700 });
-      await chownToAccount(this.#account, join(this.#spoolDirectory, name));
-    }
+    for (const name of ['ready', 'taken']) await makePrivateDirectory(this.#account, join(this.#spoolDirectory, name));
     await this.#writeSpoolFile('names', this.#segments.map(({ name }) => `${name}\n`).join(''));
     await this.#writeSpoolFile('fetch', RESTORE_SCRIPT);
   }
@@ -180,11 +177,9 @@ export class RecoveryWalFeeder {
       () => this.#readSegmentAt(i - 1),
       () => this.#readSegmentAt(i + 1),
     );
-    await this.#writeSpoolFile(`${segment.name}.coming`, rewritten);
-    await rename(
-      join(this.#spoolDirectory, `${segment.name}.coming`),
-      join(this.#spoolDirectory, 'ready', segment.name),
-    );
+    const tempName = `${segment.name}.coming`;
+    await this.#writeSpoolFile(tempName, rewritten);
+    await rename(join(this.#spoolDirectory, tempName), join(this.#spoolDirectory, 'ready', segment.name));
   }
 
   async #readSegmentAt(i: number): Promise<Buffer | null> {

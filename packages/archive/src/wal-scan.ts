@@ -182,21 +182,13 @@ export async function* findTableDropsNewestFirst(
     if (!result.ok) continue;
     const endLsn = oldestScannedLsn;
     const segments = result.plan.segments.filter(({ startLsn }) => endLsn === null || startLsn <= endLsn);
-    const drops = await findTableDrops(archive, { backup, segments });
+    const drops: TransactionRecord[] = [];
+    for await (const records of readArchivedRecords(archive, backup.endLsn, segments))
+      for (const record of records) {
+        const transaction = decodeTransactionRecord(record);
+        if (transaction && transaction.removedFiles.length > 0) drops.push(transaction);
+      }
     yield* drops.filter(({ lsn }) => endLsn === null || lsn < endLsn).toReversed();
     oldestScannedLsn = backup.endLsn;
   }
-}
-
-async function findTableDrops(
-  archive: Archive,
-  plan: Pick<RecoveryPlan, 'backup' | 'segments'>,
-): Promise<readonly TransactionRecord[]> {
-  const drops: TransactionRecord[] = [];
-  for await (const records of readArchivedRecords(archive, plan.backup.endLsn, plan.segments))
-    for (const record of records) {
-      const transaction = decodeTransactionRecord(record);
-      if (transaction && transaction.removedFiles.length > 0) drops.push(transaction);
-    }
-  return drops;
 }

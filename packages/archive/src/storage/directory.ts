@@ -8,6 +8,7 @@ import {
   exists,
   GIT_IGNORE_FILE,
   isContainedPath,
+  isDiskFullError,
   nullIfMissing,
   syncDirectory,
 } from '@understudy/os';
@@ -128,10 +129,8 @@ export class DirectoryStorage implements ArchiveStorage {
       return await this.#stallGuard.run(work);
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
-      const isFull = errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT';
-      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${name}: ${(error as Error).message}`, {
-        cause: error,
-      });
+      const code = isDiskFullError(error) ? 'archive-full' : 'archive-unreachable';
+      throw new ArchiveError(code, `${name}: ${(error as Error).message}`, { cause: error });
     }
   }
 }

@@ -41,16 +41,11 @@ export class S3Storage implements ArchiveStorage {
 
   async list(prefix: string): Promise<readonly string[]> {
     return await this.#withArchiveErrors(prefix, async () => {
+      const { Bucket, Key: Prefix } = this.#locate(prefix);
       const names: string[] = [];
       for (let token: string | undefined; ; ) {
         const page = await this.#requester.send(client =>
-          client.send(
-            new ListObjectsV2Command({
-              Bucket: this.#address.bucket,
-              Prefix: this.#key(prefix),
-              ContinuationToken: token,
-            }),
-          ),
+          client.send(new ListObjectsV2Command({ Bucket, Prefix, ContinuationToken: token })),
         );
         for (const { Key } of page.Contents ?? [])
           if (Key !== undefined) names.push(Key.slice(this.#address.prefix.length));
@@ -100,14 +95,12 @@ export class S3Storage implements ArchiveStorage {
 
   async remove(name: string): Promise<void> {
     await this.#withArchiveErrors(name, () =>
-      this.#requester.send(client =>
-        client.send(new DeleteObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name) })),
-      ),
+      this.#requester.send(client => client.send(new DeleteObjectCommand(this.#locate(name)))),
     );
   }
 
-  #key(name: string): string {
-    return `${this.#address.prefix}${name}`;
+  #locate(name: string): { Bucket: string; Key: string } {
+    return { Bucket: this.#address.bucket, Key: `${this.#address.prefix}${name}` };
   }
 
   async #put(
@@ -116,18 +109,14 @@ export class S3Storage implements ArchiveStorage {
     content: Buffer,
     condition: Pick<PutObjectCommandInput, 'IfNoneMatch'>,
   ): Promise<void> {
-    const location = { Bucket: this.#address.bucket, Key: this.#key(name) };
-    await client.send(
-      new PutObjectCommand({ ...location, Body: content, ...condition, ...this.#encryption, ...this.#customerKey }),
-    );
+    const input = { ...this.#locate(name), Body: content, ...condition, ...this.#encryption, ...this.#customerKey };
+    await client.send(new PutObjectCommand(input));
   }
 
   async #get(name: string): Promise<Buffer | null> {
     try {
       return await this.#requester.send(async client => {
-        const response = await client.send(
-          new GetObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }),
-        );
+        const response = await client.send(new GetObjectCommand({ ...this.#locate(name), ...this.#customerKey }));
         return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
       });
     } catch (error) {
@@ -138,9 +127,7 @@ export class S3Storage implements ArchiveStorage {
 
   async #exists(client: S3Client, name: string): Promise<boolean> {
     try {
-      await client.send(
-        new HeadObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }),
-      );
+      await client.send(new HeadObjectCommand({ ...this.#locate(name), ...this.#customerKey }));
       return true;
     } catch (error) {
       if (httpStatus(error) === 404) return false;
