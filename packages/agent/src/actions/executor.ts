@@ -142,15 +142,12 @@ export class ActionExecutor {
   async #run(action: ServerAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     const { now, log } = this.#context;
     const startMs = now();
-    this.#operation = toReportedOperation(action);
+    this.#operation = REPORTED_OPERATIONS[action.kind] ?? { kind: 'reconfiguring' };
     this.#timeoutFactor = Math.min(MAX_TIMEOUT_FACTOR, 2 ** (this.#failures.get(action.kind)?.count ?? 0));
     this.#abortController = new AbortController();
     try {
       const { signal } = this.#abortController;
-      await this.#apply(action, reason, inputs, signal).catch(async (error: unknown) => {
-        await this.#freeDiskReserveOrRethrow(error);
-        await this.#apply(action, reason, inputs, signal);
-      });
+      await this.#retryIfDiskFull(() => this.#apply(action, reason, inputs, signal));
       log(`${action.kind} took ${Math.round(now() - startMs)} ms: ${reason}`);
       this.#failures.delete(action.kind);
     } catch (error) {
@@ -172,12 +169,7 @@ export class ActionExecutor {
   async #promiseTerm(term: number, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     this.#isPromising = true;
     try {
-      try {
-        await this.#context.termPromiseFile.promiseTerm(term);
-      } catch (error) {
-        await this.#freeDiskReserveOrRethrow(error);
-        await this.#context.termPromiseFile.promiseTerm(term);
-      }
+      await this.#retryIfDiskFull(() => this.#context.termPromiseFile.promiseTerm(term));
       this.#promisedAtMs = this.#context.now();
       this.#failures.delete('promise');
       this.#context.emit('promised', reason, { ...inputs, term });
@@ -188,12 +180,13 @@ export class ActionExecutor {
     }
   }
 
-  /**
-   * Frees the reserved disk space after a disk-full error, so that the caller can retry once. Rethrows any other error.
-   */
-  async #freeDiskReserveOrRethrow(error: unknown): Promise<void> {
-    if (!isDiskFullError(error)) throw error;
-    await this.#context.server.disk.freeReservedSpace();
+  /** Runs `work`. After a disk-full error, frees the reserved disk space and runs it once more. */
+  async #retryIfDiskFull(work: () => Promise<void>): Promise<void> {
+    await work().catch(async (error: unknown) => {
+      if (!isDiskFullError(error)) throw error;
+      await this.#context.server.disk.freeReservedSpace();
+      await work();
+    });
   }
 
   #recordFailure(action: AgentAction, cause: unknown): void {
@@ -484,30 +477,20 @@ export class ActionExecutor {
   }
 }
 
-/** Returns the operation that the member's report shows while the action runs. */
-function toReportedOperation(action: LocalAction): MemberOperation {
-  switch (action.kind) {
-    case 'initdb':
-      return { kind: 'initdb' };
-    case 'start-isolated':
-    case 'start-primary':
-      return { kind: 'starting' };
-    case 'promote':
-      return { kind: 'promoting' };
-    case 'clone':
-    case 'copy-source':
-      return { kind: 'cloning', bytesDone: 0, bytesTotal: null };
-    case 'rejoin':
-      return { kind: 'rewinding' };
-    case 'fence':
-    case 'shutdown':
-    case 'replace-logical-slots':
-    case 'leave':
-      return { kind: 'stopping' };
-    default:
-      return { kind: 'reconfiguring' };
-  }
-}
+/** The operation that the member's report shows while an action runs. Other actions show as `reconfiguring`. */
+const REPORTED_OPERATIONS: Readonly<Partial<Record<ServerAction['kind'], MemberOperation>>> = {
+  initdb: { kind: 'initdb' },
+  'start-isolated': { kind: 'starting' },
+  'start-primary': { kind: 'starting' },
+  promote: { kind: 'promoting' },
+  clone: { kind: 'cloning', bytesDone: 0, bytesTotal: null },
+  'copy-source': { kind: 'cloning', bytesDone: 0, bytesTotal: null },
+  rejoin: { kind: 'rewinding' },
+  fence: { kind: 'stopping' },
+  shutdown: { kind: 'stopping' },
+  'replace-logical-slots': { kind: 'stopping' },
+  leave: { kind: 'stopping' },
+};
 
 const REPAIR_ACTIONS: ReadonlySet<AgentAction['kind']> = new Set([
   'clone',
