@@ -2,7 +2,8 @@
 
 import { type Lsn, PostgresError } from '@understudy/core/cluster';
 import { type AgentView, isPrimaryAgentSilent } from '@understudy/core/failover';
-import { queryOnce, STAT_ACTIVITY_SQL, superuserLoginWithFallbacks, tlsFilePaths } from '@understudy/postgres/client';
+import { queryOnce, STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
+import { superuserEndpointOfMember } from '@understudy/postgres/config';
 import type { PostgresServer, ServerObservation } from '@understudy/postgres/instance';
 
 /** Commits count as hanging after this long. It is generous, because neither check can tell slow from stuck. */
@@ -80,15 +81,7 @@ export class PrimaryCommitProbe {
     const silence = this.#silence;
     if (performance.now() < silence.dueAtMs) return;
     silence.dueAtMs = Number.POSITIVE_INFINITY;
-    const { credentials, settings } = this.#server.spec;
-    const tls = settings.tlsDirectory === null ? null : tlsFilePaths(settings.tlsDirectory);
-    const endpoint = {
-      host: primary.host,
-      port: primary.port,
-      protocol: 'sql',
-      tls,
-      ...superuserLoginWithFallbacks(credentials),
-    } as const;
+    const endpoint = { ...superuserEndpointOfMember(this.#server.spec, primary), protocol: 'sql' } as const;
     silence.hangs = await queryOnce(endpoint, { timeoutMs: COMMIT_TIMEOUT_MS }, TEST_COMMIT_SQL).then(
       () => false,
       (error: unknown) => error instanceof PostgresError && error.code === 'server-unresponsive',
