@@ -171,7 +171,7 @@ export class Agent {
       wake: () => this.wake(),
       maintenanceClock,
     });
-    this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
+    this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, maintenanceClock);
     this.#settingsRollback = new SettingsRollback(deps.server, () => this.#storeClient.state);
     this.#settingsSync = new ClusterSettingsSync({
       member: options.member,
@@ -191,16 +191,10 @@ export class Agent {
       view: () => (this.#stopping ? null : this.#buildView()),
       publishReport: () => this.#publishReport(this.#buildReport(), monotonicMs()),
     });
-    this.#remoteApply = new RemoteApplyMonitor(deps.server, monotonicMs);
+    this.#remoteApply = new RemoteApplyMonitor(deps.server);
     this.#commitProbe = new PrimaryCommitProbe(deps.server);
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
-    this.#sourceMonitor = new SourceClusterMonitor(
-      options.member,
-      deps.server,
-      monotonicMs,
-      () => this.#wakeup.notify(),
-      log,
-    );
+    this.#sourceMonitor = new SourceClusterMonitor(options.member, deps.server, () => this.#wakeup.notify(), log);
     this.#executor = new ActionExecutor({
       ...context,
       binaries: deps.binaries,

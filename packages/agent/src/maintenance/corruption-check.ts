@@ -1,6 +1,7 @@
 // Schedules the background scan for data corruption on the local server. The scan is throttled to a few pages per step
 // and makes one full pass per day.
 
+import { monotonicMs } from '@understudy/os';
 import { CorruptionScan, type PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
@@ -16,7 +17,6 @@ const FIRST_PASS_DELAY_MS = 60_000;
 /** Tries to find corruption in the local server's data before a client runs into it. */
 export class CorruptionCheck {
   readonly #scan: CorruptionScan;
-  readonly #now: () => number;
   readonly #scanTask: PeriodicTask;
   readonly #logOnlyTask: PeriodicTask;
   #passDueAtMs: number;
@@ -25,13 +25,12 @@ export class CorruptionCheck {
    * @param maintenanceClock Schedules the steps between two full passes, which only read the server log. This clock
    *   runs slowly while the cluster is idle.
    */
-  constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
+  constructor(server: PostgresServer, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#scan = new CorruptionScan({ dataDirectory, logFile, endpoint: () => server.endpoint });
-    this.#now = now;
-    this.#scanTask = new PeriodicTask(INTERVAL_MS, now);
+    this.#scanTask = new PeriodicTask(INTERVAL_MS, monotonicMs);
     this.#logOnlyTask = new PeriodicTask(INTERVAL_MS, maintenanceClock);
-    this.#passDueAtMs = now() + FIRST_PASS_DELAY_MS;
+    this.#passDueAtMs = monotonicMs() + FIRST_PASS_DELAY_MS;
   }
 
   /**
@@ -40,8 +39,8 @@ export class CorruptionCheck {
    */
   runIfDue(role: 'primary' | 'replica'): Promise<string | null | undefined> {
     return this.#scanTask.runIfDue(async () => {
-      if (this.#scan.isPassComplete && this.#now() >= this.#passDueAtMs) {
-        this.#passDueAtMs = this.#now() + PASS_INTERVAL_MS;
+      if (this.#scan.isPassComplete && monotonicMs() >= this.#passDueAtMs) {
+        this.#passDueAtMs = monotonicMs() + PASS_INTERVAL_MS;
         await this.#scan.beginPass();
       }
       const step = (): Promise<string | null> => this.#scan.step(PAGES_PER_STEP[role]);

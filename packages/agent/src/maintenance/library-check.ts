@@ -8,6 +8,7 @@ import {
   selectDatabasesToVisit,
 } from '@understudy/core/cluster';
 import type { AgentView } from '@understudy/core/failover';
+import { monotonicMs } from '@understudy/os';
 import {
   findMissingNeededLibraries,
   listOpenDatabases,
@@ -28,7 +29,6 @@ const MAX_LIBRARIES = 200;
 
 export class LibraryCheck {
   readonly #server: PostgresServer;
-  readonly #now: () => number;
   readonly #maintenanceClock: () => number;
   readonly #listTask: PeriodicTask;
   readonly #filesTask: PeriodicTask;
@@ -42,9 +42,8 @@ export class LibraryCheck {
   #needed: readonly string[] = [];
   #missing: readonly string[] = [];
 
-  constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
+  constructor(server: PostgresServer, maintenanceClock: () => number) {
     this.#server = server;
-    this.#now = now;
     this.#maintenanceClock = maintenanceClock;
     this.#listTask = new PeriodicTask(INTERVAL_MS, maintenanceClock);
     this.#filesTask = new PeriodicTask(INTERVAL_MS, maintenanceClock);
@@ -64,10 +63,10 @@ export class LibraryCheck {
       return undefined;
     }
     const lsn = server.kind === 'primary' ? server.flushLsn : server.kind === 'replica' ? server.replayLsn : null;
-    if (this.#lastWrite?.lsn !== lsn) this.#lastWrite = { lsn, atMs: this.#now() };
+    if (this.#lastWrite?.lsn !== lsn) this.#lastWrite = { lsn, atMs: monotonicMs() };
     // The maintenance clock slows down a second after the last write, before the statistics may show that write.
-    const sinceWriteMs = this.#now() - this.#lastWrite.atMs;
-    if (sinceWriteMs < STATISTICS_DELAY_MS && this.#now() - this.#listedAtMs >= INTERVAL_MS) this.#listTask.markDue();
+    const sinceWriteMs = monotonicMs() - this.#lastWrite.atMs;
+    if (sinceWriteMs < STATISTICS_DELAY_MS && monotonicMs() - this.#listedAtMs >= INTERVAL_MS) this.#listTask.markDue();
     return await this.#listTask.runIfDue(() => this.#list());
   }
 
@@ -89,7 +88,7 @@ export class LibraryCheck {
 
   /** A database that cannot be read keeps its last result. Its error is thrown after the others have been read. */
   async #list(): Promise<null> {
-    this.#listedAtMs = this.#now();
+    this.#listedAtMs = monotonicMs();
     const [server, visits] = [this.#server, this.#visits];
     const [databases, preloaded] = await server.withMaintenanceConnection(
       QUERY_TIMEOUT_MS,

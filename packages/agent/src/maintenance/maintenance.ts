@@ -93,7 +93,7 @@ export class ServerMaintenance {
     const { member, server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
     terminateLostClients(server, deps.log);
-    this.#problems = new ServerProblemTracker(member, now, emit);
+    this.#problems = new ServerProblemTracker(member, emit);
     this.#steps = new FailingSteps(now, deps.log);
     this.#housekeeping = new LogAndSlotHousekeeping(server, maintenanceClock);
     const onRestored = (restoredItems: readonly string[]): void =>
@@ -104,10 +104,10 @@ export class ServerMaintenance {
     this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, onRestored);
     this.#settingsGuard = new SettingsGuard(deps, onRestored);
     this.#copyRestartpoints = new CopyRestartpoints(server, now);
-    this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
+    this.#corruptionCheck = new CorruptionCheck(server, maintenanceClock);
     this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
-    this.#libraryCheck = new LibraryCheck(server, now, maintenanceClock);
-    this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
+    this.#libraryCheck = new LibraryCheck(server, maintenanceClock);
+    this.#slotMaintenance = new SlotMaintenance(server, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
         'subscription-protected',

@@ -8,6 +8,7 @@ import {
   formatAlarm,
   formatAlarmEnding,
 } from '@understudy/core/failover';
+import { monotonicMs } from '@understudy/os';
 
 /** A transient problem is reported only after it has lasted this long. */
 const GRACE_PERIOD_MS = 5000;
@@ -15,18 +16,12 @@ const GRACE_PERIOD_MS = 5000;
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class ServerProblemTracker {
   readonly #member: MemberId;
-  readonly #now: () => number;
   readonly #firstSeenAtMs = new Map<AgentAlarmCode, number>();
   readonly #emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void;
   readonly #descriptionsByCode = new Map<AgentAlarmCode, string>();
 
-  constructor(
-    member: MemberId,
-    now: () => number,
-    emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void,
-  ) {
+  constructor(member: MemberId, emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void) {
     this.#member = member;
-    this.#now = now;
     this.#emit = emit;
   }
 
@@ -39,9 +34,9 @@ export class ServerProblemTracker {
     const previous = this.#descriptionsByCode.get(code) ?? null;
     if (description === previous) return;
     const alarm = AGENT_ALARMS[code];
-    const sinceMs = this.#firstSeenAtMs.get(code) ?? this.#now();
+    const sinceMs = this.#firstSeenAtMs.get(code) ?? monotonicMs();
     this.#firstSeenAtMs.set(code, sinceMs);
-    if (alarm.isTransient && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
+    if (alarm.isTransient && monotonicMs() - sinceMs < GRACE_PERIOD_MS) return;
     this.#descriptionsByCode.set(code, description);
     if (previous === null)
       this.#emit('alarm', formatAlarm(alarm, { member: this.#member, why: description }), { code, words: description });

@@ -7,7 +7,7 @@ import {
   planSlotMaintenance,
   type SlotMaintenanceStep,
 } from '@understudy/core/failover';
-import { errnoOf } from '@understudy/os';
+import { errnoOf, monotonicMs } from '@understudy/os';
 import type { Connection } from '@understudy/postgres/client';
 import { readFormerPrimarySlots, readLogicalSlotFiles, readOldestWalLsn } from '@understudy/postgres/formats';
 import {
@@ -31,7 +31,6 @@ type Emit = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) 
 /** The agent's background work on replication slots. */
 export class SlotMaintenance {
   readonly #server: PostgresServer;
-  readonly #now: () => number;
   readonly #emit: Emit;
   readonly #task: PeriodicTask;
   readonly #oldestWalTask: PeriodicTask;
@@ -48,13 +47,12 @@ export class SlotMaintenance {
   #confirmedLsns: ReadonlyMap<string, Lsn | null> = new Map();
   #oldestWalLsn: Lsn | null = null;
 
-  constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number, emit: Emit) {
+  constructor(server: PostgresServer, maintenanceClock: () => number, emit: Emit) {
     this.#server = server;
-    this.#now = now;
     this.#emit = emit;
-    this.#task = new PeriodicTask(INTERVAL_MS, now);
+    this.#task = new PeriodicTask(INTERVAL_MS, monotonicMs);
     this.#oldestWalTask = new PeriodicTask(FILES_INTERVAL_MS, maintenanceClock);
-    this.#handoverTask = new PeriodicTask(FILES_INTERVAL_MS, now);
+    this.#handoverTask = new PeriodicTask(FILES_INTERVAL_MS, monotonicMs);
   }
 
   /** The position from which the local replica's WAL is complete. Null if unknown, or if the server is no replica. */
@@ -140,7 +138,7 @@ export class SlotMaintenance {
   }
 
   #measureIdleTimes(slots: readonly ReplicationSlot[]): ReadonlyMap<string, number> {
-    const nowMs = this.#now();
+    const nowMs = monotonicMs();
     const idleSlots = slots.filter(slot => !slot.active);
     this.#idleSinceMs = new Map(idleSlots.map(({ name }) => [name, this.#idleSinceMs.get(name) ?? nowMs]));
     return new Map([...this.#idleSinceMs].map(([name, sinceMs]) => [name, nowMs - sinceMs]));

@@ -2,6 +2,7 @@
 
 import { type Lsn, type MemberReport, parseLsn, type ServerReport } from '@understudy/core/cluster';
 import { type AgentView, countMembersFlushedTo } from '@understudy/core/failover';
+import { monotonicMs } from '@understudy/os';
 import { STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
 import type { PostgresServer } from '@understudy/postgres/instance';
 
@@ -15,15 +16,13 @@ const WAITING_COMMITS_SQL = `SELECT pg_catalog.concat_ws(' ', pid, backend_xid, 
  */
 export class RemoteApplyMonitor {
   readonly #server: PostgresServer;
-  readonly #now: () => number;
   /** The commits that waited at the last check, each with a position at or after its end. */
   #commits = new Map<string, Lsn>();
   #dueAtMs = 0;
   #awaitedLsn: Lsn | null = null;
 
-  constructor(server: PostgresServer, now: () => number) {
+  constructor(server: PostgresServer) {
     this.#server = server;
-    this.#now = now;
   }
 
   get reportFields(): Pick<MemberReport, 'awaitedReplayLsn'> {
@@ -36,7 +35,7 @@ export class RemoteApplyMonitor {
       this.#awaitedLsn = null;
       return;
     }
-    if (this.#now() < this.#dueAtMs) return;
+    if (monotonicMs() < this.#dueAtMs) return;
     this.#dueAtMs = Number.POSITIVE_INFINITY;
     const [rows = []] = await this.#server
       .withMaintenanceConnection(5 * CHECK_INTERVAL_MS, connection =>
@@ -47,6 +46,6 @@ export class RemoteApplyMonitor {
     this.#awaitedLsn =
       lsn !== undefined && countMembersFlushedTo(server, rule, rule.cohort, lsn) >= rule.acks ? lsn : null;
     this.#commits = new Map(rows.map(row => [row.id, parseLsn(row.lsn)]));
-    this.#dueAtMs = this.#now() + CHECK_INTERVAL_MS;
+    this.#dueAtMs = monotonicMs() + CHECK_INTERVAL_MS;
   }
 }

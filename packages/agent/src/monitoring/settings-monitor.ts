@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { MemberReport } from '@understudy/core/cluster';
-import { sleep } from '@understudy/os';
+import { monotonicMs, sleep } from '@understudy/os';
 import type { SettingsReport } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
@@ -32,7 +32,6 @@ export const MAX_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_
 export class SettingsMonitor {
   readonly #server: PostgresServer;
   readonly #binaries: InstalledBinaries;
-  readonly #now: () => number;
   readonly #maintenanceClock: () => number;
   #fields: Partial<MemberReport> = {};
   /** The version of the cluster's settings in the files, and the wall-clock time of the last reload signal. */
@@ -42,14 +41,13 @@ export class SettingsMonitor {
   #isChecking = false;
 
   /**
-   * @param maintenanceClock The clock that schedules the checks. Unlike `now`, it runs slowly while the
+   * @param maintenanceClock The clock that schedules the checks. Unlike `monotonicMs`, it runs slowly while the
    *   cluster is idle.
    */
-  constructor(server: PostgresServer, binaries: InstalledBinaries, now: () => number, maintenanceClock: () => number) {
+  constructor(server: PostgresServer, binaries: InstalledBinaries, maintenanceClock: () => number) {
     this.#maintenanceClock = maintenanceClock;
     this.#server = server;
     this.#binaries = binaries;
-    this.#now = now;
   }
 
   /** The fields for the member's report. Values that are not known yet are omitted. */
@@ -112,10 +110,10 @@ export class SettingsMonitor {
   }
 
   async #readAfterReload(signalledAtMs: number): Promise<SettingsReport> {
-    const deadlineAtMs = this.#now() + RELOAD_TIMEOUT_MS;
+    const deadlineAtMs = monotonicMs() + RELOAD_TIMEOUT_MS;
     for (;;) {
       const report = await this.#server.readSettingsReport(QUERY_TIMEOUT_MS);
-      if (report.loadedAtMs >= signalledAtMs || this.#now() > deadlineAtMs) return report;
+      if (report.loadedAtMs >= signalledAtMs || monotonicMs() > deadlineAtMs) return report;
       await sleep(RELOAD_POLL_MS);
     }
   }

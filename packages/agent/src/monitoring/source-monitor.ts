@@ -20,6 +20,7 @@ import {
   type WalPosition,
 } from '@understudy/core/cluster';
 import { chooseSourceServer, findNewerSourcePosition, type ObservedSourceCluster } from '@understudy/core/failover';
+import { monotonicMs } from '@understudy/os';
 import { type Connection, ConnectionCache } from '@understudy/postgres/client';
 import { readDefaultHotStandbyLimits } from '@understudy/postgres/config';
 import {
@@ -84,7 +85,6 @@ type ObservationResult =
 export class SourceClusterMonitor {
   readonly #self: MemberId;
   readonly #localServer: PostgresServer;
-  readonly #now: () => number;
   readonly #onChange: () => void;
   readonly #log: (line: string) => void;
   readonly #connections = new Map<string, ConnectionCache>();
@@ -112,16 +112,9 @@ export class SourceClusterMonitor {
   /** `key` identifies the server and its last reload. */
   #configuration: { readonly key: string; readonly value: SourceConfiguration; readonly atMs: number } | null = null;
 
-  constructor(
-    self: MemberId,
-    server: PostgresServer,
-    now: () => number,
-    onChange: () => void,
-    log: (line: string) => void,
-  ) {
+  constructor(self: MemberId, server: PostgresServer, onChange: () => void, log: (line: string) => void) {
     this.#self = self;
     this.#localServer = server;
-    this.#now = now;
     this.#onChange = onChange;
     this.#log = log;
   }
@@ -134,7 +127,7 @@ export class SourceClusterMonitor {
   /** Returns the part of the member's report about the source, or null if this is not a standby cluster. */
   buildReport(server: ServerReport): SourceClusterReport | null {
     if (this.#source === null) return null;
-    const now = this.#now();
+    const now = monotonicMs();
     const newest = this.#newestPosition;
     const { lsn, isShutdownRecord } = this.#shutdownCheck;
     return {
@@ -163,9 +156,9 @@ export class SourceClusterMonitor {
     this.#slotName = standbyClusterSlotName(state.name);
     const isStandbyLeader = (state.rule?.primary ?? state.proposal?.by) === this.#self;
     const intervalMs = isStandbyLeader ? OBSERVE_INTERVAL_MS.leader : OBSERVE_INTERVAL_MS.other;
-    if (this.#isQueryingSource || this.#now() - this.#observationStartedAtMs < intervalMs) return;
+    if (this.#isQueryingSource || monotonicMs() - this.#observationStartedAtMs < intervalMs) return;
     this.#isQueryingSource = true;
-    this.#observationStartedAtMs = this.#now();
+    this.#observationStartedAtMs = monotonicMs();
     void this.#observeAll(state, state.standby.source, report, isStandbyLeader)
       .catch((error: Error) => this.#log(`the source could not be checked: ${error.message}`))
       .finally(() => {
@@ -180,7 +173,7 @@ export class SourceClusterMonitor {
     report: ServerReport,
     isStandbyLeader: boolean,
   ): Promise<void> {
-    const atMs = this.#now();
+    const atMs = monotonicMs();
     const members = Object.values(state.members);
     const requirements = await this.#buildServerRequirements(state, report);
     const outcomes = await Promise.all(
@@ -226,7 +219,7 @@ export class SourceClusterMonitor {
     const key = `${formatSourceAddress(server)} ${seen.find(each => each.server === server)!.configLoadTime}`;
     const primaryAddress = server.role === 'primary' ? formatSourceAddress(server) : undefined;
     const last = this.#configuration;
-    if (last?.key === key && !(last.value.isPartial && this.#now() - last.atMs > CONFIGURATION_RETRY_MS))
+    if (last?.key === key && !(last.value.isPartial && monotonicMs() - last.atMs > CONFIGURATION_RETRY_MS))
       return { ...last.value, primaryAddress };
     const { spec } = this.#localServer;
     const value = await readSourceConfiguration(spec, sourceServerEndpoint(spec, source, server)).catch(
@@ -237,7 +230,7 @@ export class SourceClusterMonitor {
         accessProblem: `they could not be read (${error.message})`,
       }),
     );
-    this.#configuration = { key, value, atMs: this.#now() };
+    this.#configuration = { key, value, atMs: monotonicMs() };
     return { ...value, primaryAddress };
   }
 
@@ -306,9 +299,9 @@ export class SourceClusterMonitor {
     // After a new copy, another record can end at the same LSN.
     if (localLsn === null && !this.#shutdownCheck.isRunning) this.#shutdownCheck = NOT_CHECKED;
     if (hasPrimary || localLsn === null || this.#shutdownCheck.lsn === localLsn) return;
-    if (this.#shutdownCheck.isRunning || this.#now() - this.#shutdownCheck.checkedAtMs < SHUTDOWN_CHECK_INTERVAL_MS)
+    if (this.#shutdownCheck.isRunning || monotonicMs() - this.#shutdownCheck.checkedAtMs < SHUTDOWN_CHECK_INTERVAL_MS)
       return;
-    this.#shutdownCheck = { isShutdownRecord: null, lsn: null, checkedAtMs: this.#now(), isRunning: true };
+    this.#shutdownCheck = { isShutdownRecord: null, lsn: null, checkedAtMs: monotonicMs(), isRunning: true };
     const recordResult = (isShutdownRecord: boolean | null): void => {
       // After an inconclusive check, `lsn` stays null, so that the check is repeated.
       this.#shutdownCheck = {
@@ -330,8 +323,8 @@ export class SourceClusterMonitor {
   ): Promise<void> {
     const servers = this.#observation?.servers ?? [];
     const isSlotMissing = servers.some(({ slotLsn }) => slotLsn === null);
-    if (!isSlotMissing && this.#now() - this.#slotsMaintainedAtMs < SLOT_MAINTENANCE_INTERVAL_MS) return;
-    this.#slotsMaintainedAtMs = this.#now();
+    if (!isSlotMissing && monotonicMs() - this.#slotsMaintainedAtMs < SLOT_MAINTENANCE_INTERVAL_MS) return;
+    this.#slotsMaintainedAtMs = monotonicMs();
     const localLsn = durableLsn(report);
     await Promise.all(
       servers.map(address =>
@@ -349,7 +342,7 @@ export class SourceClusterMonitor {
    * be dropped.
    */
   #stopMonitoringSource(source: SourceConnectionSpec): void {
-    this.#formerSource = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
+    this.#formerSource = { source, hosts: source.hosts, atMs: monotonicMs(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;
     this.#observation = null;
     this.#observedAtMs = null;
@@ -364,9 +357,9 @@ export class SourceClusterMonitor {
    */
   #dropSlotsOnFormerSource(): void {
     const former = this.#formerSource;
-    if (former === null || this.#isQueryingSource || this.#now() - former.triedAtMs < SLOT_MAINTENANCE_INTERVAL_MS)
+    if (former === null || this.#isQueryingSource || monotonicMs() - former.triedAtMs < SLOT_MAINTENANCE_INTERVAL_MS)
       return;
-    this.#formerSource = { ...former, triedAtMs: this.#now() };
+    this.#formerSource = { ...former, triedAtMs: monotonicMs() };
     this.#isQueryingSource = true;
     const tryDropSlot = (address: SourceServerAddress): Promise<SourceServerAddress | null> =>
       this.#withConnection(former.source, address, connection =>
@@ -378,7 +371,7 @@ export class SourceClusterMonitor {
     void Promise.all(former.hosts.map(tryDropSlot)).then(outcomes => {
       this.#isQueryingSource = false;
       const hosts = outcomes.filter(address => address !== null);
-      const isFinished = hosts.length === 0 || this.#now() - former.atMs > SLOT_CLEANUP_TIMEOUT_MS;
+      const isFinished = hosts.length === 0 || monotonicMs() - former.atMs > SLOT_CLEANUP_TIMEOUT_MS;
       if (this.#formerSource !== null) this.#formerSource = isFinished ? null : { ...this.#formerSource, hosts };
       if (!isFinished) return;
       for (const connection of this.#connections.values()) connection.closeIdle();
