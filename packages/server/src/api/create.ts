@@ -11,6 +11,7 @@ import {
 import { isLoopback } from '@understudy/core/routing';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
+import * as z from 'zod';
 import { addAccessRoutes } from './access.ts';
 import { addActivityRoutes } from './activity.ts';
 import { addDashboardRoutes } from './dashboard.ts';
@@ -22,7 +23,7 @@ import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
 import { FailoverMetrics } from './metrics/failover-metrics.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { removeUrlPassword } from './redact.ts';
-import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './request-schemas.ts';
+import { applyDelayMsSchema, majorSchema, memberIdSchema, PLANNABLE_OPERATIONS } from './request-schemas.ts';
 import {
   isBearerToken,
   rejectCrossSiteRequests,
@@ -141,6 +142,32 @@ function parseLagParameter(c: Context): number | null {
   return bytes;
 }
 
+/** The query parameters of GET /plan, the dry run of an operation. */
+const planQuerySchema = z.strictObject({
+  kind: z.enum(PLANNABLE_OPERATIONS),
+  /** The new primary for `switchover` and `failover`. Otherwise the member to remove, rebuild, restart or move. */
+  member: memberIdSchema.optional(),
+  acceptDataLoss: z.enum(['true', 'false']).optional(),
+  ignoreArchive: z.enum(['true', 'false']).optional(),
+  all: z.enum(['true', 'false']).optional(),
+  allowDowngrade: z.enum(['true', 'false']).optional(),
+  /** For `move`: the member that replaces `member`. */
+  to: memberIdSchema.optional(),
+  applyDelayMs: z.coerce.number().pipe(applyDelayMsSchema).optional(),
+  /** For `add-replica`: the member that the new replica streams from. */
+  follows: memberIdSchema.optional(),
+  /** For `promote`: promote even if the source cluster still accepts writes, which causes split brain. */
+  split: z.enum(['true', 'false']).optional(),
+  /** For `major-upgrade`: the new version. */
+  major: z.coerce.number().pipe(majorSchema).optional(),
+  standbyOf: z.string().max(4096).optional(),
+});
+
+const eventsQuerySchema = z.strictObject({
+  after: z.coerce.number().int().min(0).optional(),
+  limit: z.coerce.number().int().min(1).optional(),
+});
+
 /** Interval of keep-alive comments on event streams. HTTP proxies may close a connection that stays idle for longer. */
 const KEEP_ALIVE_MS = 15_000;
 
@@ -228,7 +255,7 @@ async function respondWithPlan(facade: ClusterFacade, request: OperationRequest)
   }
 }
 
-function toOperationRequest(member: string | null, query: PlanQueryParameters): OperationRequest {
+function toOperationRequest(member: string | null, query: z.infer<typeof planQuerySchema>): OperationRequest {
   const { kind, acceptDataLoss, ignoreArchive, all, to, applyDelayMs, follows, split, standbyOf } = query;
   switch (kind) {
     case 'switchover':

@@ -57,6 +57,10 @@ function queryParameter(name: string, description: string, schema: Json = { type
 
 const ERROR_RESPONSE = jsonResponse('Error', 'Refused or failed; the body says why and what to do.');
 
+function listResponses(name: keyof ApiResponses, description: string): Json {
+  return { 200: jsonResponse(name, description), default: ERROR_RESPONSE };
+}
+
 function healthPaths(): Json {
   const parameters = [
     queryParameter('lag', 'Replicas further behind than this do not count: bytes, or a size such as 10MB.'),
@@ -182,11 +186,6 @@ function readOnlyPaths(): Json {
 function operationPaths(): Json {
   const security = [{ token: [] }];
   const id = { name: 'id', in: 'path', required: true, schema: { type: 'string' } };
-  const tourOperation = (summary: string, successDescription: string, extra: Json = { security }): Json => ({
-    summary,
-    ...extra,
-    responses: { 200: jsonResponse('Tour', successDescription), default: ERROR_RESPONSE },
-  });
   const paths = API_OPERATIONS.map(({ method, path, summary, bodySchema }) => {
     const operation = {
       summary,
@@ -203,7 +202,7 @@ function operationPaths(): Json {
   const read = (summary: string, ...response: Parameters<typeof jsonResponse>) => ({
     summary,
     security,
-    responses: { 200: jsonResponse(...response), default: ERROR_RESPONSE },
+    responses: listResponses(...response),
   });
   const change = (summary: string, body: z.ZodType) => ({
     ...read(summary, 'OperationResult', 'Done.'),
@@ -223,10 +222,7 @@ function operationPaths(): Json {
       ),
       post: {
         ...change('Cancel the statements of the matching clients, or terminate those clients.', stopActivitySchema),
-        responses: {
-          200: jsonResponse('StoppedClients', 'The clients, and how many have ended.'),
-          default: ERROR_RESPONSE,
-        },
+        responses: listResponses('StoppedClients', 'The clients, and how many have ended.'),
       },
     },
     '/extensions': {
@@ -240,16 +236,16 @@ function operationPaths(): Json {
       post: change("Inject a fault, or save or restore a snapshot of the application's database.", testActionSchema),
     },
     '/tour': {
-      get: tourOperation('The guided tour as far as it has come.', 'The tour.', {}),
-      post: tourOperation('Begin the tour: a small blog works.', 'It is on.'),
-      delete: tourOperation('End the tour and remove what it made.', 'It is off.'),
+      get: { summary: 'The guided tour as far as it has come.', responses: listResponses('Tour', 'The tour.') },
+      post: read('Begin the tour: a small blog works.', 'Tour', 'It is on.'),
+      delete: read('End the tour and remove what it made.', 'Tour', 'It is off.'),
     },
     '/tour/chapters/{id}': {
       post: {
         summary: 'Play a chapter to its end.',
         security,
         parameters: [id],
-        responses: { 200: jsonResponse('TourChapter', 'The chapter with what was found.'), default: ERROR_RESPONSE },
+        responses: listResponses('TourChapter', 'The chapter with what was found.'),
       },
     },
   };

@@ -1,6 +1,7 @@
 // Counts events and failovers, and measures the phases of each failover, for the Prometheus metrics.
 
 import {
+  beginsWithNewData,
   computeFailoverTiming,
   type EventKind,
   FAILOVER_PHASES,
@@ -13,8 +14,6 @@ import responseSchemas from '../response-schemas.json' with { type: 'json' };
 
 /** The schema is bundled anyway. `EVENT_KINDS` would add the description of every kind to the bundle. */
 const KINDS = responseSchemas.Events.properties.events.items.properties.kind.enum as readonly EventKind[];
-
-import { PrimaryChangeTracker } from './completed-terms.ts';
 
 /** The possible causes of a change of primary. */
 export type FailoverTrigger = Exclude<TermRecord['trigger'], 'bootstrap' | 'restore' | 'upgrade' | 'rollback'>;
@@ -45,19 +44,23 @@ export class FailoverMetrics {
   readonly phaseHistograms: ReadonlyMap<FailoverPhaseName, Histogram> = new Map(
     FAILOVER_PHASES.map(name => [name, createHistogram()]),
   );
-  readonly #primaryChanges: PrimaryChangeTracker;
+  /** A change of primary is complete once the new primary accepts writes. Its term is then called "established". */
+  #lastEstablishedTerm: number;
 
   constructor(facade: Pick<ClusterFacade, 'state' | 'subscribe'>) {
-    this.#primaryChanges = new PrimaryChangeTracker(facade);
+    const established = facade.state().history.filter(isEstablished);
+    this.#lastEstablishedTerm = Math.max(0, ...established.map(record => record.term));
     facade.subscribe(({ kind }) => {
       this.eventCounts.set(kind, (this.eventCounts.get(kind) ?? 0) + 1);
       this.update(facade.state().history);
     });
   }
 
-  /** Counts the changes of primary that have completed since the last call. */
+  /** Counts the changes of primary that have completed since the last call. Skips terms that began with new data. */
   update(history: readonly TermRecord[]): void {
-    for (const record of this.#primaryChanges.takeNewlyEstablishedTerms(history)) {
+    const established = history.filter(record => record.term > this.#lastEstablishedTerm && isEstablished(record));
+    this.#lastEstablishedTerm = Math.max(this.#lastEstablishedTerm, ...established.map(record => record.term));
+    for (const record of established.filter(each => !beginsWithNewData(each))) {
       const trigger = record.trigger as FailoverTrigger;
       this.failoverCounts.set(trigger, (this.failoverCounts.get(trigger) ?? 0) + 1);
       for (const { name, ms } of computeFailoverTiming(record).phases)
@@ -65,3 +68,5 @@ export class FailoverMetrics {
     }
   }
 }
+
+const isEstablished = (record: TermRecord): boolean => record.establishedAtMs !== null;
