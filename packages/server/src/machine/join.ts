@@ -40,34 +40,31 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
       name: etcdPlan.existingNode.name ?? '',
       url: etcdPlan.existingNode.peerURLs[0] ?? '',
     });
-  const preparationSteps = [
+  const steps = [
     ...(hasSystemd() ? planServiceAccounts(machine) : filePermissionSteps(machine)),
     ...(etcdNode && etcdPlan.kind !== 'no-change' ? [etcdJoinStep(machine, etcdNode, etcdPlan)] : []),
   ];
   if (!hasSystemd())
     return {
-      steps: preparationSteps,
+      steps,
       operatorNotes: components.map(
         component => `There is no systemd here. In ${machine.directory}: ${formatStartCommand(component)}`,
       ),
     };
   const { missing, modified } = checkUnitFiles(components);
   const inactive = findStoppedOrDisabledServices(getSystemdServiceNames(components));
+  if (missing.length > 0)
+    steps.push({
+      description: `Put ${missing.join(', ')} into /etc/systemd/system.`,
+      run: () => installUnits(missing),
+    });
+  if (inactive.length > 0)
+    steps.push({
+      description: `Start ${inactive.join(', ')}, now and at boot.`,
+      run: () => enableAndStartServices(inactive),
+    });
   return {
-    steps: [
-      ...preparationSteps,
-      ...(missing.length > 0
-        ? [{ description: `Put ${missing.join(', ')} into /etc/systemd/system.`, run: () => installUnits(missing) }]
-        : []),
-      ...(inactive.length > 0
-        ? [
-            {
-              description: `Start ${inactive.join(', ')}, now and at boot.`,
-              run: () => enableAndStartServices(inactive),
-            },
-          ]
-        : []),
-    ],
+    steps,
     operatorNotes: modified.map(
       name => `/etc/systemd/system/${name} differs from this release's version and was left unchanged.`,
     ),
@@ -85,19 +82,18 @@ function filePermissionSteps({ directory, etcdNode }: MachineConfig): readonly M
     .map(name => join(directory, name))
     .filter(path => existsSync(path) && (statSync(path).mode & 0o077) !== 0);
   const dataParentDirectory = etcdNode === null ? null : dirname(etcdNode.dataDirectory);
-  return [
-    ...(exposedFiles.length > 0
-      ? [
-          {
-            description: `Make ${exposedFiles.join(', ')} readable only by the owner.`,
-            run: () => exposedFiles.forEach(path => chmodSync(path, 0o600)),
-          },
-        ]
-      : []),
-    ...(dataParentDirectory !== null && !existsSync(dataParentDirectory)
-      ? [{ description: `Create ${dataParentDirectory}.`, run: () => makeTraversableDirectory(dataParentDirectory) }]
-      : []),
-  ];
+  const steps: MachineSetupStep[] = [];
+  if (exposedFiles.length > 0)
+    steps.push({
+      description: `Make ${exposedFiles.join(', ')} readable only by the owner.`,
+      run: () => exposedFiles.forEach(path => chmodSync(path, 0o600)),
+    });
+  if (dataParentDirectory !== null && !existsSync(dataParentDirectory))
+    steps.push({
+      description: `Create ${dataParentDirectory}.`,
+      run: () => makeTraversableDirectory(dataParentDirectory),
+    });
+  return steps;
 }
 
 function makeTraversableDirectory(path: string): void {

@@ -30,35 +30,26 @@ export async function planMachineLeave(
   if (localEtcdMember && etcdMembers.length === 1)
     throw new UnderstudyError('last-node', { name: localEtcdMember.name ?? '' });
   const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== etcdNode?.clientUrl);
-  return [
-    ...(removeMember
-      ? [
-          {
-            description: "Take this machine's member out of the cluster, with its data. A primary switches over first.",
-            run: removeMember,
-          },
-        ]
-      : []),
-    // The proxy must tell etcd that it stops on purpose, and etcd may take no writes while it loses a node.
-    ...planStop(components.filter(each => each !== 'etcd')),
-    ...(etcdNode && localEtcdMember
-      ? [
-          {
-            description: `Take ${etcdNode.name} out of etcd.`,
-            run: () => removeEtcdNode(otherEndpoints, credentials, localEtcdMember.ID),
-          },
-        ]
-      : []),
-    ...planStop(components.filter(each => each === 'etcd')),
-    ...(etcdNode?.hasData
-      ? [
-          {
-            description: `Delete ${etcdNode.dataDirectory}, which is no longer needed.`,
-            run: () => rmSync(etcdNode.dataDirectory, { recursive: true, force: true }),
-          },
-        ]
-      : []),
-  ];
+  const steps: MachineSetupStep[] = [];
+  if (removeMember)
+    steps.push({
+      description: "Take this machine's member out of the cluster, with its data. A primary switches over first.",
+      run: removeMember,
+    });
+  // The proxy must tell etcd that it stops on purpose, and etcd may take no writes while it loses a node.
+  steps.push(...planStop(components.filter(each => each !== 'etcd')));
+  if (etcdNode && localEtcdMember)
+    steps.push({
+      description: `Take ${etcdNode.name} out of etcd.`,
+      run: () => removeEtcdNode(otherEndpoints, credentials, localEtcdMember.ID),
+    });
+  steps.push(...planStop(components.filter(each => each === 'etcd')));
+  if (etcdNode?.hasData)
+    steps.push({
+      description: `Delete ${etcdNode.dataDirectory}, which is no longer needed.`,
+      run: () => rmSync(etcdNode.dataDirectory, { recursive: true, force: true }),
+    });
+  return steps;
 }
 
 const planStop = (components: MachineConfig['components']): readonly MachineSetupStep[] =>

@@ -66,7 +66,9 @@ export async function generateMachineDirectories(
   const secretsJson = readFileSync(secretsPath, 'utf8');
   const etcd = await ensureEtcdSecrets(join(directory, 'ca'));
   const addresses = listMachineAddresses(layout);
-  const files = new EditPreservingFileWriter(directory);
+  const hashesPath = join(directory, 'ca', 'written.json');
+  const hashes: Record<string, string> = existsSync(hashesPath) ? JSON.parse(readFileSync(hashesPath, 'utf8')) : {};
+  const editedFiles: string[] = [];
   for (const address of addresses) {
     const machineDirectory = join(directory, address);
     makePrivateDirectory(machineDirectory);
@@ -79,10 +81,12 @@ export async function generateMachineDirectories(
     const secrets = await selectSecretFiles(layout, address, secretsJson, etcd);
     for (const [name, text] of Object.entries({ ...secrets, ...(address === layout.members[0] && firstMemberFiles) }))
       writeSecret(join(machineDirectory, name), text);
-    for (const [name, text] of generateConfigFiles(layout, address)) files.write(join(address, name), text);
+    for (const [name, text] of generateConfigFiles(layout, address))
+      if (!writeUnlessEdited(directory, join(address, name), text, hashes)) editedFiles.push(join(address, name));
   }
   writeFileSync(layoutPath(directory), `${JSON.stringify(layout, null, 2)}\n`);
-  return { addresses, editedFiles: files.finish() };
+  writeFileSync(hashesPath, `${JSON.stringify(hashes, null, 2)}\n`);
+  return { addresses, editedFiles };
 }
 
 interface EtcdSecrets {
@@ -148,37 +152,16 @@ export function readSavedClusterLayout(directory: string): ClusterLayout | null 
 }
 
 /**
- * Writes generated files without overwriting an operator's edits. The hash of each written file is recorded, so that a
- * later run can detect whether the file was edited.
+ * Writes a generated file without overwriting an operator's edits: if it was edited, the text goes to a `.new` file,
+ * and the result is false. The hash of each written file is recorded, so that a later run can detect edits.
  */
-class EditPreservingFileWriter {
-  readonly #directory: string;
-  readonly #hashFilePath: string;
-  readonly #hashes: Record<string, string>;
-  readonly #editedFiles: string[] = [];
-
-  constructor(directory: string) {
-    this.#directory = directory;
-    this.#hashFilePath = join(directory, 'ca', 'written.json');
-    this.#hashes = existsSync(this.#hashFilePath)
-      ? (JSON.parse(readFileSync(this.#hashFilePath, 'utf8')) as Record<string, string>)
-      : {};
-  }
-
-  write(name: string, text: string): void {
-    const path = join(this.#directory, name);
-    const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
-    const isEdited = existing !== null && existing !== text && sha256(existing) !== this.#hashes[name];
-    writeFileSync(isEdited ? `${path}.new` : path, text);
-    if (isEdited) this.#editedFiles.push(name);
-    else this.#hashes[name] = sha256(text);
-  }
-
-  /** Saves the hashes and returns the names of the edited files that were not overwritten. */
-  finish(): readonly string[] {
-    writeFileSync(this.#hashFilePath, `${JSON.stringify(this.#hashes, null, 2)}\n`);
-    return this.#editedFiles;
-  }
+function writeUnlessEdited(directory: string, name: string, text: string, hashes: Record<string, string>): boolean {
+  const path = join(directory, name);
+  const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
+  const isEdited = existing !== null && existing !== text && sha256(existing) !== hashes[name];
+  writeFileSync(isEdited ? `${path}.new` : path, text);
+  if (!isEdited) hashes[name] = sha256(text);
+  return !isEdited;
 }
 
 function sha256(text: string): string {
