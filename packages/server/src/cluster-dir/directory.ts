@@ -72,12 +72,9 @@ export type ClusterDirectoryStatus =
  */
 export async function inspectClusterDirectory(paths: ClusterPaths): Promise<ClusterDirectoryStatus> {
   if (!(await isAccessible(paths.root))) return { kind: 'new' };
-  let entries: string[];
-  try {
-    entries = await readdir(paths.root);
-  } catch (error) {
-    throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
-  }
+  const entries = await readdir(paths.root).catch((cause: unknown) => {
+    throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause });
+  });
   // These are created before the marker is written, so a directory that has nothing else is still new.
   const early = new Set(['log', 'run', GIT_IGNORE_FILE, basename(getTemporaryPath(paths.marker))]);
   if (entries.every(name => early.has(name))) return { kind: 'new' };

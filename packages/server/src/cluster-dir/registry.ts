@@ -89,14 +89,8 @@ export async function registerCluster<T extends Omit<RegisteredCluster, 'directo
 async function lockRegistry(): Promise<DirectoryLock> {
   await mkdir(registryDirectory(), { recursive: true, mode: 0o700 });
   const path = join(registryDirectory(), 'lock');
-  const tryLock = async (): Promise<DirectoryLock | null> => {
-    try {
-      return await lockDirectory(path);
-    } catch (error) {
-      if (error instanceof UnderstudyError) return null;
-      throw error;
-    }
-  };
+  const tryLock = (): Promise<DirectoryLock | null> =>
+    lockDirectory(path).catch((error: unknown) => (error instanceof UnderstudyError ? null : Promise.reject(error)));
   const lock = await pollUntil(tryLock, { timeoutMs: LOCK_TIMEOUT_MS, intervalMs: LOCK_POLL_MS });
   if (!lock) throw new Error(`process ${await readLockHolderPid(path)} holds ${path}`);
   return lock;

@@ -108,7 +108,7 @@ async function ensureGeneratedCertificate(
   return loadOrCreateCertificate(
     directory,
     'server',
-    cert => isSubset(names, getSubjectAltNames(cert)),
+    cert => names.every(name => getSubjectAltNames(cert).has(name)),
     () => issueRouterCertificate(authority, names, nowMs),
   );
 }
@@ -132,10 +132,6 @@ async function loadOrCreateCertificate(
   await writeFileDurably(keyPath, created.key, 0o600);
   await writeFileDurably(certPath, created.cert, 0o644);
   return created;
-}
-
-function isSubset(wanted: readonly string[], found: ReadonlySet<string>): boolean {
-  return wanted.every(name => found.has(name));
 }
 
 /** Returns the names and addresses by which clients may reach this machine. */

@@ -54,6 +54,10 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
   const file = givenFile === undefined ? await readSettingsFile(input) : givenFile;
   const merged: Record<string, unknown> = file === null ? {} : resolveFilePaths(file, input.cwd);
   const sources = new Map<string, SettingSource>();
+  const setKey = (key: string, value: unknown, source: SettingSource): void => {
+    Object.assign(merged, withSettings(merged, [[key, value]]));
+    sources.set(key, source);
+  };
   const projectDirectory = await findBaseDirectory(input);
   const toProjectPath = (path: string): string =>
     projectDirectory === input.cwd ? path : resolve(projectDirectory, path);
@@ -67,9 +71,9 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
   }
   // A command that runs beside a service may inherit its variables.
   for (const [key, value] of settingsFromEnvironment(input.env))
-    if (!isServiceSetting(key)) setKey(merged, sources, key, value, 'environment');
+    if (!isServiceSetting(key)) setKey(key, value, 'environment');
   for (const [key, value] of Object.entries(input.flags)) {
-    if (value !== undefined) setKey(merged, sources, key, value, 'flag');
+    if (value !== undefined) setKey(key, value, 'flag');
   }
   const result = parseSettings(merged);
   if (!result.ok) throw toSettingsError(result.issues[0]!, sources, file, input.command);
@@ -91,17 +95,6 @@ const getNamedFile = ({ configPath, env }: SettingsInput): string | null =>
 
 const findBaseDirectory = async (input: SettingsInput): Promise<string> =>
   getNamedFile(input) === null ? await findProjectDirectory(input.cwd) : input.cwd;
-
-function setKey(
-  target: Record<string, unknown>,
-  sources: Map<string, SettingSource>,
-  key: string,
-  value: unknown,
-  source: SettingSource,
-): void {
-  Object.assign(target, withSettings(target, [[key, value]]));
-  sources.set(key, source);
-}
 
 function toSettingsError(
   issue: SettingsIssue,

@@ -1,6 +1,6 @@
 // Applies reloaded PostgreSQL settings to the agents on this machine.
 
-import type { PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
+import { listChangedSettings, type PostgresSettings, type Settings, type UnsavedEvent } from '@understudy/core/cluster';
 import { createUnsavedEvent, type MemberProcess } from './processes/member-process.ts';
 
 export interface PostgresSettingsReloaderDeps {
@@ -42,7 +42,7 @@ export class PostgresSettingsReloader {
   }
 
   async #applyIfChanged(settings: Settings): Promise<void> {
-    const names = changedSettingNames(this.#current, settings.postgres);
+    const names = listChangedSettings(this.#current, settings.postgres);
     if (names.length === 0) return;
     await this.#deps.validatePostgresSettings(settings);
     this.#current = settings.postgres;
@@ -50,10 +50,4 @@ export class PostgresSettingsReloader {
     const message = `Changed PostgreSQL settings from the configuration file are being applied: ${names.join(', ')}. \`understudy status\` shows which of them need a restart of PostgreSQL (\`understudy cluster restart\`).`;
     this.#deps.onEvent(createUnsavedEvent('settings-reloaded', null, message));
   }
-}
-
-function changedSettingNames(before: PostgresSettings, after: PostgresSettings): readonly string[] {
-  return [...new Set([...Object.keys(before), ...Object.keys(after)])]
-    .filter(name => before[name] !== after[name])
-    .sort();
 }

@@ -1,7 +1,7 @@
 // Converts the members' reports into the progress events that `understudy up` displays.
 
 import type { MemberId, MemberReport } from '@understudy/core/cluster';
-import type { ClusterStartupStep, ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
+import type { ClusterStartupStep, ProgressListener } from '../cluster-dir/progress.ts';
 
 /** Further failures of a member appear only in `understudy status` and `understudy events`. */
 const MAX_SHOWN_FAILURES = 10;
@@ -15,10 +15,6 @@ export class ProgressReporter {
 
   constructor(listener: ProgressListener) {
     this.#listener = listener;
-  }
-
-  emit(event: ProgressEvent): void {
-    this.#listener(event);
   }
 
   onMemberReport(report: MemberReport): void {

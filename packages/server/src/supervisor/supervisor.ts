@@ -383,7 +383,7 @@ export class Supervisor {
       if (stallTimeout.hasStalled(status, nowMs)) throw createClusterStalledError(status, stallTimeoutMs);
       if (nowMs - reportedAtMs > WAIT_REPORT_INTERVAL_MS) {
         reportedAtMs = nowMs;
-        this.#progress.emit({
+        this.#options.progress?.({
           kind: 'step',
           step: 'ready',
           state: 'progress',
@@ -686,7 +686,7 @@ export class Supervisor {
   }
 
   #reportStep(step: 'api' | 'router' | 'ready', message: string): void {
-    this.#progress.emit({ kind: 'step', step, state: 'done', message });
+    this.#options.progress?.({ kind: 'step', step, state: 'done', message });
   }
 
   /** An agent's alarm gets its advice here, because only this process can check operations. */

@@ -13,15 +13,11 @@ export function withUnixSockets(topology: Topology, membersDirectory: string): T
     const socket = socketPath(join(membersDirectory, server.id), server.port);
     return socket === null ? server : { ...server, socket };
   };
-  const { primary, replicas } = topology;
-  return { ...topology, primary: addSocketsToPrimary(primary, addSocket), replicas: replicas.map(addSocket) };
-}
-
-function addSocketsToPrimary(
-  primary: Topology['primary'],
-  addSocket: (server: RoutableServer) => RoutableServer,
-): Topology['primary'] {
-  if (primary.kind !== 'absent') return { ...primary, server: addSocket(primary.server) };
+  const { primary } = topology;
+  const replicas = topology.replicas.map(addSocket);
+  if (primary.kind !== 'absent')
+    return { ...topology, replicas, primary: { ...primary, server: addSocket(primary.server) } };
   const { last, next } = primary;
-  return { ...primary, ...(last ? { last: addSocket(last) } : {}), ...(next ? { next: addSocket(next) } : {}) };
+  const servers = { ...(last && { last: addSocket(last) }), ...(next && { next: addSocket(next) }) };
+  return { ...topology, replicas, primary: { ...primary, ...servers } };
 }

@@ -16,7 +16,6 @@ import {
   RemoteStore,
   serveStore,
 } from '@understudy/store';
-import { programUrl } from '../../program-url.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
@@ -313,9 +312,6 @@ export class WorkerCoordinator {
         return worker.watchdog.onResponse(incoming.task);
       case 'stats':
         return this.#stats.record(workerIndex, incoming.stats);
-      case 'clients':
-      case 'statements':
-        return this.#sendToSupervisor(incoming);
       case 'event': {
         const event = this.#eventDeduplicator.filter(workerIndex, incoming.event);
         if (event !== null) this.#sendToSupervisor({ kind: 'event', event });
@@ -327,6 +323,8 @@ export class WorkerCoordinator {
       case 'failed':
         worker.failure = incoming.message;
         return;
+      case 'clients':
+      case 'statements':
       case 'obstacle':
       case 'reload-failed':
         return this.#sendToSupervisor(incoming);
@@ -364,8 +362,4 @@ export class WorkerCoordinator {
   #sendToWorker(workerIndex: number, message: MessageFromCoordinator): void {
     this.#workers.get(workerIndex)?.peerChannel.send(message);
   }
-}
-
-export function workerThreadUrl(): URL {
-  return programUrl('proxy/workers/thread');
 }

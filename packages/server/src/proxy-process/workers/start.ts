@@ -3,9 +3,10 @@
 import { createSingleWorkerContext } from '@understudy/proxy';
 import { resolveWorkerCount } from '@understudy/proxy/options';
 import { type IpcLink, openChannel } from '@understudy/store';
+import { programUrl } from '../../program-url.ts';
 import type { MessageFromProxy, ProxyStartMessage } from '../messages.ts';
 import { canCreateSocketHandles } from './bound-handle.ts';
-import { WorkerCoordinator, workerThreadUrl } from './coordinator.ts';
+import { WorkerCoordinator } from './coordinator.ts';
 import { runProxyWorker } from './serve.ts';
 
 /**
@@ -15,14 +16,9 @@ import { runProxyWorker } from './serve.ts';
 export function startWorkers(startMessage: ProxyStartMessage, link: IpcLink, exit: (code: number) => void): void {
   const workerCount = resolveWorkerCount(startMessage.options);
   if (workerCount > 1) {
+    const threadModuleUrl = programUrl('proxy/workers/thread');
     if (canCreateSocketHandles())
-      return void new WorkerCoordinator({
-        startMessage,
-        link,
-        workerCount,
-        threadModuleUrl: workerThreadUrl(),
-        exit,
-      }).start();
+      return void new WorkerCoordinator({ startMessage, link, workerCount, threadModuleUrl, exit }).start();
     const message = `The router runs one worker instead of ${workerCount}, because this release of Node.js cannot share a port among threads.`;
     openChannel(link, 'control').send({
       kind: 'event',

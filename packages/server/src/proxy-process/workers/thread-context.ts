@@ -56,25 +56,14 @@ export class ThreadWorkerContext implements WorkerContext {
   #handler: PeerMessageHandler | null = null;
   #lastId = 0;
 
-  constructor(
-    {
-      workerIndex,
-      workerCount,
-      listenFd,
-      commitCounterMemory,
-      clientCountMemory,
-      probeMemory,
-      replayMemory,
-    }: Omit<WorkerThreadData, 'startMessage'>,
-    coordinator: IpcLink,
-  ) {
-    this.workerIndex = workerIndex;
-    this.workerCount = workerCount;
-    this.listenFd = listenFd;
-    this.commitCounterMemory = commitCounterMemory;
-    this.clientCounts = new PerWorkerCounter(clientCountMemory);
-    this.sharedProbes = new SharedProbes(probeMemory, workerIndex);
-    this.sharedReplays = new SharedReplays(replayMemory, workerIndex);
+  constructor(data: WorkerThreadData, coordinator: IpcLink) {
+    this.workerIndex = data.workerIndex;
+    this.workerCount = data.workerCount;
+    this.listenFd = data.listenFd;
+    this.commitCounterMemory = data.commitCounterMemory;
+    this.clientCounts = new PerWorkerCounter(data.clientCountMemory);
+    this.sharedProbes = new SharedProbes(data.probeMemory, data.workerIndex);
+    this.sharedReplays = new SharedReplays(data.replayMemory, data.workerIndex);
     this.#coordinator = coordinator;
     coordinator.onMessage(message => this.#onMessage(message as MessageFromCoordinator));
   }

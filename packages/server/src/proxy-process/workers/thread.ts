@@ -9,9 +9,9 @@ import { ThreadWorkerContext, type WorkerThreadData } from './thread-context.ts'
 function main(): void {
   if (parentPort === null) throw new Error('this program is started by the coordinator of the workers only');
   exitUnlessSupervisorVersion();
-  const { startMessage, ...threadData } = workerData as WorkerThreadData;
+  const threadData = workerData as WorkerThreadData;
   const link = createMessagePortLink(parentPort);
-  runProxyWorker(startMessage, link, new ThreadWorkerContext(threadData, openChannel(link, 'peers')));
+  runProxyWorker(threadData.startMessage, link, new ThreadWorkerContext(threadData, openChannel(link, 'peers')));
 }
 
 main();
