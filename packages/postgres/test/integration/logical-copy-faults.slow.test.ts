@@ -156,7 +156,7 @@ describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () 
     await copy.reports(null);
     await copy.run('INSERT INTO b (n) VALUES (3)');
     await copy.expectSameAfterCutover();
-    expect(copy.notes).toEqual([]);
+    expect(copy.notes).toEqual([expect.stringContaining('The old server has restarted while the copy followed')]);
   });
 
   test('names each obstacle and refuses the cutover, until the obstacle is removed', async () => {
