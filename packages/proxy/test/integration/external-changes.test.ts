@@ -1,3 +1,4 @@
+import { readFileSync } from 'node:fs';
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { configure, Endpoint } from '../../../../test/support/hosted-service.ts';
@@ -61,7 +62,9 @@ it('G4: the transaction IDs of a promoted copy do not make its replica fresh', a
   // The primary stays ahead by position, and falls behind by transaction IDs.
   await sql(servers.primary, "select pg_logical_emit_message(true, '', repeat('x', 1000000))");
   for (let i = 0; i < 20; i++) await sql(copy, 'set local synchronous_commit = local; update t set i = 0');
-  await until('the replica follows the copy', async () => (await sql(cascade, 'table t'))[0]!['i'] === 0);
+  const follows = async () => (await sql(cascade, 'table t'))[0]!['i'] === 0;
+  const readLogs = () => [copy, cascade].map(({ spec }) => readFileSync(spec.paths.logFile, 'utf8').slice(0, 6000));
+  await until('the replica follows the copy', follows, undefined, () => readLogs().join('\n'));
   for (let i = 2; i < 10; i++) {
     await writer.query(`update t set i = ${i}`);
     expect((await (await servers.client(port, AS_APP.router)).query('table t')).rows).toEqual([{ i }]);
