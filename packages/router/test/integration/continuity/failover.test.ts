@@ -38,6 +38,11 @@ describe('a primary is lost', () => {
     await cluster.primary.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1', 'n3_t1'] }, 60_000);
     fixture = await startProxyOn(cluster, { holdTimeoutMs: 20_000, continuity: 'off' });
     [n2, n3] = fixture.replicas as [TestMember, TestMember];
+    // Without the catalog, a lost transaction may have had outside effects, and gets 57P01 instead of 40001.
+    const reader = await connectClient(fixture);
+    const isOnReplica = async () => (await reader.query('SELECT pg_is_in_recovery() AS r, count(*) FROM t')).rows[0].r;
+    await until('the router has the catalog', isOnReplica);
+    await reader.end();
   });
 
   afterEach(() => fixture?.close());
