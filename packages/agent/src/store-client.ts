@@ -282,6 +282,8 @@ function joinDecisionRelevantFields(report: MemberReport): string {
   }
   if (server.kind === 'primary') {
     fields.push(server.timeline, server.synchronousNames, server.synchronousNamesInForce);
+    // A start waits until the primary reports its replicas' connections.
+    fields.push(server.senders.length);
     // The next primary must know of each slot, to report its loss.
     fields.push(server.otherSlots?.join(), server.logicalSlots?.map(({ name }) => name).join());
   }
