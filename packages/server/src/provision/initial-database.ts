@@ -44,16 +44,23 @@ export function listInitFiles(init: string | null): readonly string[] {
   }
 }
 
+interface CreationOptions {
+  readonly progress: ProgressListener;
+  readonly signal?: AbortSignal;
+  readonly isTemporary: boolean | undefined;
+}
+
 /**
- * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down and all
- * files synced. Returns true if all replicas have a copy. Throws `init-failed` or another UnderstudyError.
+ * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down, and
+ * all files synced unless the cluster is temporary. Returns true if all replicas have a copy. Throws `init-failed` or
+ * another UnderstudyError.
  */
 export async function createInitialDatabase(
   spec: ServerSpec,
   replicas: readonly MemberPaths[],
   login: ApplicationLogin,
   files: readonly string[],
-  { progress, signal = new AbortController().signal }: { progress: ProgressListener; signal?: AbortSignal },
+  { progress, isTemporary, signal = new AbortController().signal }: CreationOptions,
 ): Promise<boolean> {
   const runStep = async <T>(message: string, work: () => Promise<T>): Promise<T> => {
     const report = (state: 'begin' | 'progress' | 'done'): void =>
@@ -83,7 +90,7 @@ export async function createInitialDatabase(
     const areCopied = await runStep('writing the data to disk', async () => {
       const copies = replicas.map(replica => copyStoppedServer(spec.account, spec.paths, replica, signal));
       const results = await Promise.all(copies);
-      await syncTree(dirname(spec.paths.memberDirectory));
+      if (!isTemporary) await syncTree(dirname(spec.paths.memberDirectory));
       return results.every(isCopied => isCopied);
     });
     signal.throwIfAborted();

@@ -93,6 +93,8 @@ export interface PrepareClusterOptions {
   readonly progress: ProgressListener;
   /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
+  /** True if the cluster is never started again after a crash of the machine. Its initial files are then not synced. */
+  readonly isTemporary?: boolean | undefined;
 }
 
 /**
@@ -210,7 +212,7 @@ async function createOrResumeCluster(
   paths: ClusterPaths,
   installation: FoundInstallation,
   origin: ResolvedDataOrigin | null,
-  { progress, signal }: PrepareClusterOptions,
+  { progress, signal, isTemporary }: PrepareClusterOptions,
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
   const { settings, omittedSettings } = loadedSettings;
   const { provider, account } = installation;
@@ -290,7 +292,7 @@ async function createOrResumeCluster(
     try {
       const replicas = replicaIds.map(id => memberPaths(memberDirectory(paths, id)));
       const login = selectApplicationLogin(secrets);
-      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context))
+      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), { ...context, isTemporary }))
         copies = replicaIds;
     } catch (error) {
       await removeMemberDirectories(paths);

@@ -39,7 +39,7 @@ function start({ settings, cwd, env }: GuardianRequest): void {
   // The caller's paths start at its working directory, and not at this file's.
   const content = resolveFilePaths({ path: join(cwd, 'understudy.yaml'), content: settings }, cwd);
   writeFileSync(config, JSON.stringify(content), { mode: 0o600 });
-  supervisor = fork(BIN, ['up', '--background', '--data', dataDirectory(), '--config', config], {
+  supervisor = fork(BIN, ['up', '--background', '--temporary', '--data', dataDirectory(), '--config', config], {
     cwd,
     env,
     stdio: ['ignore', 'ignore', 'pipe', 'ipc'],

@@ -85,6 +85,7 @@ export async function run(
     .runForeground(loadedSettings, path, context, {
       json,
       isDetachedChild: options.background ?? false,
+      isTemporary: options.temporary,
       origin,
       reloadSettings: () => loadUpSettings(context, options),
     })

@@ -29,6 +29,8 @@ export interface UpOptions
   readonly hidesReleaseCheck?: boolean;
   /** True if this process was started by `up --detach` and reports its progress over IPC. */
   readonly background?: boolean;
+  /** Set by the testing API, whose cluster ends with its test process. */
+  readonly temporary?: boolean;
 }
 
 export async function loadUpSettings(context: CommandContext, options: UpOptions): Promise<LoadedSettings> {

@@ -49,7 +49,8 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     .option('--claim-archive', 'after the data directory was moved: continue its archive from the new place')
     .addOption(new Option('--fork-of <dir>').hideHelp())
     .option('--detach', 'return when the cluster is healthy, and leave it running')
-    .addOption(new Option('--background').hideHelp());
+    .addOption(new Option('--background').hideHelp())
+    .addOption(new Option('--temporary').hideHelp());
   hideRemoteClusterOptions(up);
   addSettingOptions(
     define(

@@ -7,7 +7,7 @@ import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { type ProgressListener } from '../../cluster-dir/progress.ts';
 import { waitForRequestedRestart } from '../../cluster-dir/restart-request.ts';
 import { writeOutputInBackground } from '../../log/background-writer.ts';
-import { type DataOrigin } from '../../provision/origin.ts';
+import type { PrepareClusterOptions } from '../../provision/prepare-cluster.ts';
 import { DEFAULT_CONFIG_FILE } from '../../settings/file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { reloadOnSignalOrFileChange } from '../../settings/reloads.ts';
@@ -21,14 +21,12 @@ import { createTerminalLog } from '../output/terminal-log.ts';
 import { packageVersion } from '../package-version.ts';
 import { sendToParent } from './background-messages.ts';
 
-export interface ForegroundOptions {
+export interface ForegroundOptions extends Pick<PrepareClusterOptions, 'origin' | 'isTemporary'> {
   readonly json: boolean;
   /**
    * True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log.
    */
   readonly isDetachedChild: boolean;
-  /** Where a new cluster gets its initial data. Null if the cluster starts empty. */
-  readonly origin: DataOrigin | null;
   /** Reads the settings again. */
   readonly reloadSettings: () => Promise<LoadedSettings>;
 }
@@ -103,7 +101,7 @@ async function runSupervisorOnce({
   };
   const runEnded = new AbortController();
   try {
-    const startOptions = { progress, origin: options.origin, signal: interruptSignal };
+    const startOptions = { ...options, progress, signal: interruptSignal };
     const supervisor = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
       (error: unknown) => {
         if (interruptSignal.aborted) return null;
