@@ -66,7 +66,7 @@ export class DefaultChangedError extends LoginRefused {
 }
 
 /** Thrown when the database name that a client logged in to now refers to a different database. */
-class DatabaseReplacedError extends LoginRefused {
+export class DatabaseReplacedError extends LoginRefused {
   constructor() {
     super({
       severity: 'FATAL',

@@ -241,7 +241,11 @@ export class PoolManager {
    * by multiplexed reads and those being cleaned after their client left.
    */
   invalidateConnectionsTo(database: string): void {
-    for (const pool of this.#pools.values()) if (pool.key.user.database === database) pool.invalidateConnections();
+    for (const pool of this.#pools.values()) {
+      if (pool.key.user.database !== database) continue;
+      this.#revokedLogins.onDatabaseCommand(pool.key);
+      pool.invalidateConnections();
+    }
   }
 
   /** See `BackendPool.retireConnectionsUsedSince`. */

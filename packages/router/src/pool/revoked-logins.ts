@@ -11,7 +11,7 @@ import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { LoginRefused } from '../backend/login.ts';
 import { RouterFailure } from '../errors.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
-import { DefaultChangedError } from './login-defaults.ts';
+import { DatabaseReplacedError, DefaultChangedError } from './login-defaults.ts';
 import type { PoolKey } from './open-connection.ts';
 import type { BackendPool } from './pool.ts';
 import type { ClientIdentity, PoolUser } from './pool-users.ts';
@@ -27,6 +27,7 @@ const MIN_CHECK_INTERVAL_MS = 10_000;
  */
 const ROTATION_GRACE_MS = 60_000;
 const WRONG_PASSWORD = '28P01';
+const UNKNOWN_DATABASE = '3D000';
 
 export interface PoolClient {
   readonly user: PoolUser;
@@ -46,6 +47,8 @@ export class RevokedLogins {
   readonly #clients: ReadonlySet<PoolClient>;
   readonly #checkedAtMs = new WeakMap<ClientIdentity, number>();
   readonly #graceEndsAtMs = new WeakMap<ClientIdentity, number>();
+  /** Logins whose database was the subject of a command through a router, such as DROP DATABASE. */
+  readonly #hadDatabaseCommand = new WeakSet<ClientIdentity>();
   readonly stop: () => void;
   #topology: Topology | null = null;
 
@@ -81,6 +84,11 @@ export class RevokedLogins {
     if (role === 'primary') identity.recheck = recheck;
   }
 
+  /** Called when the router closes this pool's connections so that a client can drop, rename or copy the database. */
+  onDatabaseCommand({ user }: PoolKey): void {
+    this.#hadDatabaseCommand.add(user.identity);
+  }
+
   /** Never rejects. The pool reports a refusal to {@link onRefused}. */
   async #logIn(user: PoolUser): Promise<void> {
     if (this.#topology?.primary.kind !== 'open') return;
@@ -90,9 +98,10 @@ export class RevokedLogins {
   }
 
   /** Called when the server of this pool no longer admits the pool's login. */
-  onRefused({ role, user: { identity } }: PoolKey, error: LoginRefused): void {
+  onRefused(refused: PoolKey, error: LoginRefused): void {
+    const { identity } = refused.user;
     // A replica, or a server that is being promoted, may not have replayed a new password yet.
-    if (role !== 'primary' || this.#topology?.primary.kind !== 'open') return;
+    if (refused.role !== 'primary' || this.#topology?.primary.kind !== 'open') return;
     const pools = [...this.#pools.values()].filter(({ key }) => key.user.identity === identity);
     const isConnected = pools.some(isConnectedToPrimary);
     // After a changed default, a new login succeeds. An application's pool replaces an idle connection without an
@@ -104,8 +113,13 @@ export class RevokedLogins {
     this.#graceEndsAtMs.set(identity, graceEndsAtMs);
     const mayFinish = isConnected || (fields.code === WRONG_PASSWORD && nowMs < graceEndsAtMs);
     const clients = [...this.#clients].filter(({ user, isStarting }) => user.identity === identity && !isStarting);
-    const ending = clients.filter(({ activity, pinned }) => !mayFinish || (activity === 'idle' && !pinned));
-    for (const client of ending) client.fail(new RouterFailure(fields).asFatal());
+    const ending = clients.filter(client => !mayFinish || isIdle(client));
+    // A test's reset drops its database and creates it again with the same OID. Idle clients outlast that, and the
+    // next strong read checks the login again.
+    const isMissing = fields.code === UNKNOWN_DATABASE && !(error instanceof DatabaseReplacedError);
+    const keepsIdle = isMissing && this.#hadDatabaseCommand.has(identity);
+    if (keepsIdle) this.onTerminated(refused);
+    for (const client of ending) if (!(keepsIdle && isIdle(client))) client.fail(new RouterFailure(fields).asFatal());
     if (ending.length === clients.length) for (const pool of pools) pool.invalidateConnections();
   }
 
@@ -132,4 +146,5 @@ export class RevokedLogins {
   }
 }
 
+const isIdle = ({ activity, pinned }: PoolClient): boolean => activity === 'idle' && !pinned;
 const isConnectedToPrimary = ({ key, openCount }: BackendPool): boolean => key.role === 'primary' && openCount > 0;

@@ -41,3 +41,19 @@ it('G10: clients do not go on reading a database that was renamed on a direct co
     expect(await Promise.race([closed, ...reads])).toMatchObject([{ code: '3D000' }]);
   }
 });
+
+it('an idle client stays while its database is dropped through the router and created again with its OID', async () => {
+  const fixture = await startProxyFixture(1);
+  onTestFinished(() => fixture.close());
+  const { primary } = fixture;
+  const create = 'create database shop oid 99999';
+  await sql(primary, create);
+  const connect = () => connectClient(fixture, { database: 'shop' });
+  const [idle, writer, reader] = [await connect(), await connect(), await connect()];
+  await (await connectClient(fixture)).query('drop database shop with (force)');
+  // The router's own periodic login gets the same refusal, if it happens to come now.
+  await expect(writer.query('create table t ()')).rejects.toMatchObject({ code: '3D000' });
+  await expect(reader.query('select 1')).rejects.toMatchObject({ code: '3D000' });
+  await sql(primary, create);
+  await expect(idle.query('create table t ()')).resolves.toMatchObject({ command: 'CREATE' });
+});
