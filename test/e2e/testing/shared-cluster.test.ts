@@ -74,6 +74,17 @@ it('a test that attaches while replication is paused reads its own database', as
   expect(await items((await attach()).pool)).toEqual(['base']);
 });
 
+it('a test that attaches while the snapshot is replaced gets a whole snapshot', async () => {
+  let isSaving = true;
+  const save = async (): Promise<void> => {
+    for (let round = 0; round < 3; round++) await cluster.snapshot();
+  };
+  const keepAttaching = async (): Promise<void> => {
+    while (isSaving) expect(await items((await attach()).pool)).toEqual(['base']);
+  };
+  await Promise.all([save().finally(() => (isSaving = false)), keepAttaching(), keepAttaching(), keepAttaching()]);
+});
+
 it('stop() drops the database, and the cluster goes on', async () => {
   const own = await attachCluster(cluster.handle);
   await own.stop();

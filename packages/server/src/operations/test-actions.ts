@@ -48,8 +48,9 @@ function signalAll(pids: readonly number[], signal: NodeJS.Signals): void {
 
 export class TestActionRunner implements TestingController {
   readonly #deps: TestActionDeps;
-  /** The URLs of the databases that are being saved, reset or dropped. */
-  readonly #busyDatabases = new Set<string>();
+  /** The snapshots, resets and drops in progress, by the URL of their database. */
+  readonly #changes = new Map<string, Promise<void>>();
+  #lastSnapshot: Promise<void> | undefined;
 
   constructor(deps: TestActionDeps) {
     this.#deps = deps;
@@ -199,10 +200,15 @@ export class TestActionRunner implements TestingController {
     ]);
   }
 
+  /** Changes of different databases run in parallel. A snapshot runs alone, because it drops the previous one. */
   async #changeDatabase(change: (target: SnapshotTarget) => Promise<void>, target: SnapshotTarget): Promise<void> {
-    if (this.#busyDatabases.has(target.url)) throw failure('another snapshot or reset is running');
-    this.#busyDatabases.add(target.url);
-    await change(target).finally(() => this.#busyDatabases.delete(target.url));
+    if (this.#changes.has(target.url)) throw failure('another snapshot or reset is running');
+    const isSnapshot = change === saveSnapshot;
+    const earlier = isSnapshot ? [...this.#changes.values()] : [this.#lastSnapshot];
+    const changed = Promise.allSettled(earlier).then(() => change(target));
+    if (isSnapshot) this.#lastSnapshot = changed;
+    this.#changes.set(target.url, changed);
+    await changed.finally(() => this.#changes.delete(target.url));
   }
 
   #target(timeoutMs: number, database: string | undefined): SnapshotTarget {
