@@ -56,6 +56,10 @@ describe('meta-commands', () => {
     ['\\c', null],
   ])('%s', (text, database) => expect(parseMetaCommand(text)).toEqual({ kind: 'connect', database }));
 
+  it.each(['\\dt;', '\\d;'])('%s lists the tables', text => {
+    expect(parseMetaCommand(text)).toEqual({ kind: 'describe', name: null });
+  });
+
   it.each(['\\df', '\\dt shop.*', '\\i other.sql', '\\c shop other_user', '\\c "host=elsewhere"', '\\restrict'])(
     'refuses %s',
     text => expect(() => parseMetaCommand(text)).toThrow(text.split(' ')[0]),

@@ -13,7 +13,7 @@ export type MetaCommand =
 
 /** Throws ScriptError for any other command or form. */
 export function parseMetaCommand(text: string): MetaCommand {
-  const [, name = '', argument = ''] = /^\\(\S*)\s*(.*)$/s.exec(text.trim())!;
+  const [, name = '', argument = ''] = /^\\([^\s;]*)\s*(.*)$/s.exec(text.trim())!;
   if (name === 'q' || name === 'quit') return { kind: 'quit' };
   if (name === 'c' || name === 'connect') return { kind: 'connect', database: parseDatabase(argument) };
   if (name === 'd' || name === 'dt') {
