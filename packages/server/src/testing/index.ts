@@ -208,7 +208,7 @@ function toSettings(options: ClusterOptions): Record<string, unknown> {
   if (unknown !== undefined)
     throw badRequest(`startCluster has no option "${unknown}". Its options are ${OPTION_NAMES.join(', ')}.`);
   const { settings = {}, init, ...rest } = options;
-  const named = { ...rest, init: typeof init === 'object' ? fileURLToPath(init.href) : init };
+  const named = { ...rest, init: init && typeof init === 'object' ? fileURLToPath(init.href) : init };
   return {
     ...settings,
     ...Object.fromEntries(Object.entries(named).filter(([, value]) => value !== undefined)),
