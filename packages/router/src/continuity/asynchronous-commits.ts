@@ -30,14 +30,17 @@ export async function findSurvivingCommit(
   const { topologyTracker, options, positions } = context;
   const deadlineAtMs = performance.now() + options.holdTimeoutMs;
   while (performance.now() < deadlineAtMs && !positions.isStopped) {
-    const { term, primary, externalRestart } = topologyTracker.topology;
+    const { term, primary, history, externalRestart } = topologyTracker.topology;
     if (commit.isFlushed && commit.term === term) return commit;
-    if (hasSurvivedRestart(commit, externalRestart)) return { ...commit, term };
+    const isInHistory = history.some(({ timeline }) => timeline === commit.precedesTimeline);
+    if (isInHistory || hasSurvivedRestart(commit, externalRestart)) return { ...commit, term };
     const outcome = await askPrimary(commit, context).catch(() => 'wait' as const);
     if (outcome !== 'wait' && primary.kind === 'open') {
       // Without a usable transaction ID, the evidence is what the new primary had replayed as a replica.
       if (outcome === null && !positions.hasReplayed(primary.server.id, commit.term, commit.probeId)) return null;
-      return { ...commit, transaction: outcome, term, isFlushed: term !== commit.term };
+      const { timeline } = primary.server;
+      const survivor = { ...commit, transaction: outcome, term, isFlushed: term !== commit.term };
+      return timeline === commit.transaction?.timeline ? survivor : { ...survivor, precedesTimeline: timeline };
     }
     await topologyTracker.waitForNextTopology(RETRY_INTERVAL_MS).finished;
     onWait();

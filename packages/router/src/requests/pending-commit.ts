@@ -47,4 +47,6 @@ export interface AsynchronousCommit {
   readonly probeId: number;
   /** False if even the primary's disk may lack the commit, as with `synchronous_commit = off`. */
   readonly isFlushed: boolean;
+  /** A timeline that began after the commit and has it. So does every timeline that descends from this one. */
+  readonly precedesTimeline?: number;
 }

@@ -4,10 +4,11 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
+import type pg from 'pg';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
-import { sql } from '../../../../../test/support/postgres-fixture.ts';
-import { connectClient, startExtraProxy } from '../../../../../test/support/proxy-fixture.ts';
+import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { connectClient, startExtraProxy, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
 import { COPY_DONE, copyData } from '../support/exchanges.ts';
 import {
   blockCommit,
@@ -168,3 +169,43 @@ test.each(['none', 'blocked'] as const)(
     expect((await survivor.query('delete from post')).rowCount).toBe(1);
   },
 );
+
+describe('after an asynchronous commit has survived a failover, its session', () => {
+  /** Promotes a server without a transaction ID boundary, as when replay has not finished in time. */
+  async function promote(next: TestMember, timeline: number, parent: number): Promise<void> {
+    await next.server.stopReceivingWal(5_000);
+    await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
+    const { switchLsn } = await next.server.promote(timeline, AbortSignal.timeout(60_000));
+    const older = fixture.topology.current().history.filter(fork => fork.timeline < parent);
+    const history = [...older, { timeline: parent, endLsn: switchLsn }];
+    fixture.topology.set(topologyWithPrimary(timeline, next, [], timeline, history));
+  }
+
+  /** Returns a session whose commit only n2 has received. By then n2 has been the primary, and has been killed. */
+  async function commitAndLoseTwoPrimaries(): Promise<pg.Client> {
+    const c = await connectClient(fixture);
+    await n3.server.stopReceivingWal(5_000);
+    await runStatements(c, ['set synchronous_commit = local', 'insert into t values (1)']);
+    // A read on n2 shows the router that n2 has the commit.
+    await waitForCatalog(c);
+    await fixture.primary.server.fence();
+    await promote(n2, 2, 1);
+    expect((await c.query('table t')).rowCount).toBe(1);
+    await n2.server.fence();
+    return c;
+  }
+
+  test('stays if the same server is promoted again', async () => {
+    const c = await commitAndLoseTwoPrimaries();
+    await n2.server.start({ role: 'replica', upstream: null });
+    await n2.server.waitUntilReady(60_000);
+    await promote(n2, 3, 2);
+    expect((await c.query('delete from t')).rowCount).toBe(1);
+  });
+
+  test('is closed if the next primary has never followed that server', async () => {
+    const closed = once(await commitAndLoseTwoPrimaries(), 'error');
+    await promote(n3, 3, 1);
+    expect((await closed)[0].message).toContain('commits that no standby may have');
+  });
+});
