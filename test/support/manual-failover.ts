@@ -13,7 +13,7 @@ import { until } from './wait.ts';
  */
 const WAL_END = `SELECT CASE WHEN (l - '0/0') % 8192 = 0 THEN pg_logical_emit_message(false, '', '', flush => true) ELSE l END AS l
   FROM pg_current_wal_lsn() l`;
-const HAS_REPLAYED_ALL =
+export const HAS_REPLAYED_ALL =
   "SELECT FROM pg_stat_activity WHERE wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')";
 
 /**
@@ -44,6 +44,14 @@ export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary
       async () => (await sql(replica, `SELECT pg_last_wal_replay_lsn() >= '${String(lsn)}'::pg_lsn AS ok`))[0]?.['ok'],
     );
   }
+}
+
+/** Waits until a router has asked the replica for its replay position once more. */
+export async function waitForPositionPoll(replica: TestMember): Promise<void> {
+  const [now] = await sql(replica, 'SELECT clock_timestamp()::text AS at');
+  const hasPolled = `SELECT FROM pg_stat_activity WHERE usename = 'understudy_router' AND state = 'idle'
+    AND query LIKE '%pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND%' AND query_start > '${String(now?.['at'])}'`;
+  await until('the router has polled the position', async () => (await sql(replica, hasPolled)).length);
 }
 
 /**

@@ -6,7 +6,7 @@ import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { describe, expect, onTestFinished, test } from 'vitest';
-import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
+import { waitForPositionPoll, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, startExtraProxy, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
 import { COPY_DONE, copyData } from '../support/exchanges.ts';
@@ -186,8 +186,11 @@ describe('after an asynchronous commit has survived a failover, its session', ()
     const c = await connectClient(fixture);
     await n3.server.stopReceivingWal(5_000);
     await runStatements(c, ['set synchronous_commit = local', 'insert into t values (1)']);
-    // A read on n2 shows the router that n2 has the commit.
-    await waitForCatalog(c);
+    // Without a boundary, the router's evidence is a poll that finds n2 past the position after the commit.
+    await c.query('show understudy.token');
+    await sql(fixture.primary, 'CHECKPOINT');
+    await waitForReplicaCatchUp({ primary: fixture.primary, replicas: [n2] });
+    await waitForPositionPoll(n2);
     await fixture.primary.server.fence();
     await promote(n2, 2, 1);
     expect((await c.query('table t')).rowCount).toBe(1);
