@@ -1,9 +1,15 @@
+import { once } from 'node:events';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import pg from 'pg';
-import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
 import { tryQuery } from '../../../../test/support/logins.ts';
-import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
+import {
+  HAS_REPLAYED_ALL,
+  promoteExternally,
+  waitForPositionPoll,
+  waitForReplicaCatchUp,
+} from '../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import { lastRoute, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
@@ -190,11 +196,39 @@ describe('a proxy that discovers the roles of external servers', () => {
 describe('an external promotion', () => {
   let fixture: ExternalServers;
 
-  beforeAll(async () => {
+  beforeEach(async () => {
     fixture = await ExternalServers.open();
   });
-  afterEach(() => fixture.closeProxies());
-  afterAll(() => fixture.sandbox.close());
+  afterEach(async () => {
+    await fixture.closeProxies();
+    await fixture.sandbox.close();
+  });
+
+  it.each([
+    ['keeps', 'replays only after the primary has stopped', true],
+    ['closes', 'never receives', false],
+  ])('%s a session whose last commit the replica %s', async (_outcome, _case, isReceived) => {
+    const { primary, replica } = fixture;
+    const writer = await fixture.client(await fixture.proxy());
+    await sql(replica, 'select pg_wal_replay_pause()');
+    if (!isReceived) await replica.server.stopReceivingWal(5_000);
+    // The router does not ask for the transaction ID of DDL, so the replica's position is its only evidence.
+    await writer.query('create table t(i int)');
+    await writer.query('show understudy.token');
+    await sql(primary, 'checkpoint');
+    const [flushed] = await sql(primary, 'select pg_current_wal_flush_lsn()::text as lsn');
+    const hasReceived = `select where pg_last_wal_receive_lsn() >= '${String(flushed?.['lsn'])}'`;
+    if (isReceived) await until('the replica has the commit', async () => (await sql(replica, hasReceived)).length);
+    await primary.server.fence();
+    await until('the proxy has no primary', () => fixture.alarms().includes('no-primary'));
+    await sql(replica, 'select pg_wal_replay_resume()');
+    await until('the end of replay', async () => (await sql(replica, HAS_REPLAYED_ALL)).length);
+    await waitForPositionPoll(replica);
+    const closed = once(writer, 'error');
+    await promoteExternally(replica);
+    if (isReceived) expect((await writer.query('insert into t values (1)')).rowCount).toBe(1);
+    else expect((await closed)[0].message).toContain('commits that no standby may have');
+  });
 
   it('is followed: held writes resume, reads never fail, an open transaction continues, and the old primary is never used again', async () => {
     const port = await fixture.proxy();

@@ -80,6 +80,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     MemberId,
     { readonly server: RoutableServer; readonly term: number; readonly probeId: number }
   >();
+  /** The term of the primary that answered the last probe. */
+  #probedTerm = 0;
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #stopSlowPolls: (() => void) | null = null;
@@ -144,10 +146,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return replayed?.term === term && replayed.probeId >= probeId;
   }
 
+  /** A replica may catch up only after the primary has stopped, which counts until the next term begins. */
   #recordReplayedProbe({ server, position }: ReplicaState): void {
-    const { topology } = this.view;
-    if (topology.primary.kind === 'open' && hasReachedLsnFloor(position, this.consistencyState.floor, topology))
-      this.#replayedProbes.set(server.id, { server, term: topology.term, probeId: this.probes.lastAnsweredId });
+    const { floor } = this.consistencyState;
+    const { term } = this.view.topology;
+    if (term === this.#probedTerm && position.timeline === floor.timeline && position.lsn >= floor.lsn)
+      this.#replayedProbes.set(server.id, { server, term, probeId: this.probes.lastAnsweredId });
   }
 
   recordSchemaChange(): void {
@@ -329,6 +333,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
     const firstId = Math.max(this.probes.lastAnsweredId, probeId - KEPT_PROBE_RESULTS) + 1;
     recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
+    this.#probedTerm = this.view.topology.term;
     const result = { floor: this.consistencyState.floor, positions };
     for (let id = firstId; id <= probeId; id++) this.#probeResults[id % KEPT_PROBE_RESULTS] = result;
     this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId)?.floor ?? null;
