@@ -24,6 +24,12 @@ const ALL = selectFeatures(undefined);
 const SCRIPTS_OF_TIER = SCRIPT_FILES.flatMap(file =>
   readScripts(file).filter((_, i) => i % byTier({ quick: 3, full: 1 }) === 0),
 );
+/** The scripts run in batches, so that the time of one test does not grow with their number. */
+const BATCH_SIZE = 100;
+const BATCHES = Array.from({ length: Math.ceil(SCRIPTS_OF_TIER.length / BATCH_SIZE) }, (_, i) => ({
+  what: `ordinary definitions, batch ${i + 1}`,
+  scripts: SCRIPTS_OF_TIER.slice(i * BATCH_SIZE, (i + 1) * BATCH_SIZE),
+}));
 /** Each of these files costs a new database on four servers, and a new catalog in the router. */
 const ISOLATED_FILES_OF_TIER = byTier({
   quick: ISOLATED_SCRIPT_FILES.filter(file => ['after-ddl', 'cursors', 'plans'].includes(basename(file, '.txt'))),
@@ -175,10 +181,7 @@ b Q select * from t§`;
   });
 
   it.each(
-    [
-      { what: 'ordinary definitions', scripts: SCRIPTS_OF_TIER },
-      ...ISOLATED_FILES_OF_TIER.map(file => ({ what: basename(file, '.txt'), scripts: readScripts(file) })),
-    ]
+    [...BATCHES, ...ISOLATED_FILES_OF_TIER.map(file => ({ what: basename(file, '.txt'), scripts: readScripts(file) }))]
       .map(({ what, scripts }) => ({ what, scripts: scripts.filter(({ isOpen }) => !isOpen) }))
       .filter(({ scripts }) => scripts.length > 0),
   )('respond identically to the regression scripts: $what', async ({ what, scripts }) => {
