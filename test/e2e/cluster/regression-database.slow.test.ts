@@ -35,6 +35,9 @@ const SPELLINGS: readonly (readonly [RegExp, RegExp, string])[] = [
   [/^TABLE /, / CONSTRAINT "[^"]+"(?= NOT NULL)/g, ''],
 ];
 
+/** This view draws a new sample on each read (TABLESAMPLE without REPEATABLE). Only its definition is compared. */
+const RANDOM_ROWS = 'ROWS public.test_tablesample_v2';
+
 const REASONS = { 'ACL public.TABLE "datdba_only"': 'the owner has the privilege MAINTAIN, which 17 has added' };
 const IMPORT_REASONS = { ...REASONS, 'ROWS public.mvtest_bb': 'the import refreshes this outdated materialized view' };
 
@@ -45,7 +48,7 @@ function listUnannounced(before: Contents, after: Contents, announcements: strin
   const isAnnounced = (key: string): boolean =>
     lines.some(line => line.startsWith(`${key.replace(/^(TABLE|ROWS)/, 'table')} (database regression)`));
   return [...new Set([...before.keys(), ...after.keys()])]
-    .filter(key => read(before, key) !== read(after, key) && !isAnnounced(key))
+    .filter(key => key !== RANDOM_ROWS && read(before, key) !== read(after, key) && !isAnnounced(key))
     .sort();
 }
 
