@@ -223,7 +223,7 @@ describe('an external promotion', () => {
     await until('the proxy has no primary', () => fixture.alarms().includes('no-primary'));
     await sql(replica, 'select pg_wal_replay_resume()');
     await until('the end of replay', async () => (await sql(replica, HAS_REPLAYED_ALL)).length);
-    await waitForPositionPoll(replica);
+    if (isReceived) await waitForPositionPoll(replica);
     const closed = once(writer, 'error');
     await promoteExternally(replica);
     if (isReceived) expect((await writer.query('insert into t values (1)')).rowCount).toBe(1);

@@ -37,7 +37,7 @@ export async function findSurvivingCommit(
     const outcome = await askPrimary(commit, context).catch(() => 'wait' as const);
     if (outcome !== 'wait' && primary.kind === 'open') {
       // Without a usable transaction ID, the evidence is what the new primary had replayed as a replica.
-      if (outcome === null && !positions.hasReplayed(primary.server.id, commit.term, commit.probeId)) return null;
+      if (outcome === null && !positions.hasReplayed(primary.server, commit)) return null;
       const { timeline } = primary.server;
       const survivor = { ...commit, transaction: outcome, term, isFlushed: term !== commit.term };
       return timeline === commit.transaction?.timeline ? survivor : { ...survivor, precedesTimeline: timeline };

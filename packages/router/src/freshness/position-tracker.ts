@@ -36,10 +36,12 @@ import {
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { ConfiguredSettings } from '../pool/login-defaults.ts';
+import type { AsynchronousCommit } from '../requests/pending-commit.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
+import { provesCommit, type ReplayEvidence } from './replay-evidence.ts';
 import { ReplicaPoller, type ReplicaPollerOwner, type ReplicaRun } from './replica-poll.ts';
 import { SharedProbes } from './shared-probes.ts';
 
@@ -76,12 +78,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
   /** The servers that take part in load balancing. */
   serverStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
-  readonly #replayedProbes = new Map<
-    MemberId,
-    { readonly server: RoutableServer; readonly term: number; readonly probeId: number }
-  >();
-  /** The term of the primary that answered the last probe. */
-  #probedTerm = 0;
+  readonly #replayedProbes = new Map<MemberId, ReplayEvidence & { readonly server: RoutableServer }>();
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #stopSlowPolls: (() => void) | null = null;
@@ -140,18 +137,20 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
       : null;
   }
 
-  /** Returns true if the member, as a replica in that term, was seen to have all commits before the probe. */
-  hasReplayed(id: MemberId, term: number, probeId: number): boolean {
-    const replayed = this.#replayedProbes.get(id);
-    return replayed?.term === term && replayed.probeId >= probeId;
+  /** Returns true if the primary was seen to replay the commit while it was a replica. */
+  hasReplayed({ id, timeline }: RoutableServer, commit: AsynchronousCommit): boolean {
+    const evidence = this.#replayedProbes.get(id);
+    return evidence !== undefined && provesCommit(evidence, commit, timeline);
   }
 
-  /** A replica may catch up only after the primary has stopped, which counts until the next term begins. */
   #recordReplayedProbe({ server, position }: ReplicaState): void {
+    const { topology } = this.view;
     const { floor } = this.consistencyState;
-    const { term } = this.view.topology;
-    if (term === this.#probedTerm && position.timeline === floor.timeline && position.lsn >= floor.lsn)
-      this.#replayedProbes.set(server.id, { server, term, probeId: this.probes.lastAnsweredId });
+    if (!hasReachedLsnFloor(position, floor, topology)) return;
+    const [probeId, earlier] = [this.probes.lastAnsweredId, this.#replayedProbes.get(server.id)];
+    if (topology.primary.kind === 'open') this.#replayedProbes.set(server.id, { server, term: topology.term, probeId });
+    else if (earlier?.term === topology.term && position.timeline === floor.timeline)
+      this.#replayedProbes.set(server.id, { ...earlier, late: { probeId, timeline: floor.timeline } });
   }
 
   recordSchemaChange(): void {
@@ -333,7 +332,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
     const firstId = Math.max(this.probes.lastAnsweredId, probeId - KEPT_PROBE_RESULTS) + 1;
     recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
-    this.#probedTerm = this.view.topology.term;
     const result = { floor: this.consistencyState.floor, positions };
     for (let id = firstId; id <= probeId; id++) this.#probeResults[id % KEPT_PROBE_RESULTS] = result;
     this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId)?.floor ?? null;
