@@ -2,7 +2,7 @@
 
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
-import { createSandbox, type Sandbox, type TestMember } from './postgres-fixture.ts';
+import { createSandbox, type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
 import { type RunningCluster, startReplica, startTestCluster } from './proxy-fixture.ts';
 
 /**
@@ -24,6 +24,8 @@ export class ClusterTemplate {
   ): Promise<ClusterTemplate> {
     const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
     await prepare(primary);
+    // Each copy begins with an empty WAL segment, so that no test depends on how much WAL the preparation has written.
+    await sql(primary, 'SELECT pg_switch_wal()');
     // Stop the primary first: a clean shutdown sends its last WAL record to the replicas.
     for (const { server } of [primary, ...replicas]) await server.stop(20_000);
     return new ClusterTemplate(sandbox, [primary, ...replicas]);
