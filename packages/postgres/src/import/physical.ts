@@ -13,7 +13,7 @@ import {
   writeFileAtomically,
 } from '@understudy/os';
 import { mkdtemp, rename, rm } from '@understudy/os/fs';
-import { type Endpoint, queryOnce, withConnection } from '../client/connection.ts';
+import { type Endpoint, queryOnce } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';
 import { computeRecoverySettings, computeStartupArgs } from '../config/recovery-settings.ts';
 import { installSettingsFiles, writeInheritedSettingsFile } from '../config/settings-files.ts';
@@ -30,7 +30,7 @@ import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { retainWal, type WalRetention } from '../datadir/wal-retention.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
-import { ensureManagedRoles } from '../inspection/roles.ts';
+import { ensureManagedObjects } from '../inspection/roles.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
 import { readLogTail } from '../instance/log-file.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
@@ -279,10 +279,8 @@ async function prepareAsMember(
   });
   return await withLocalServer(copy, recoverySettings, signal, async (target, workSignal) => {
     const uncopiedRelations = await copyUnloggedData(source, target, workSignal);
-    // Replicas may be cloned before the primary's agent has run, and their agents need the roles.
-    await withConnection(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, connection =>
-      ensureManagedRoles(connection, credentials),
-    );
+    // Replicas may be cloned, and clients may log in, before the primary's agent has made its first repair.
+    await ensureManagedObjects(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, credentials);
     return { uncopiedRelations, writeAccess: await readWriteAccess(target) };
   });
 }

@@ -131,6 +131,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     await member.server.waitUntilReady(60_000);
     expect(await sql(member, CONTENT, SHOP)).toEqual(await sql(old, CONTENT, SHOP));
     expect([await sql(member, LEFTOVER_OBJECTS, SHOP), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([[], []]);
+    expect(await member.server.reconcileManagedObjects(20_000)).toEqual([]);
   }
 
   test('needs only read privileges, and then reports that passwords were not copied', async () => {
