@@ -61,9 +61,12 @@ const DRY_RUNS = {
 const PREPARE = `echo 'host all,replication all all scram-sha-256' > rules; echo 'host all postgres all scram-sha-256' > other-rules
   understudy config access set rules; understudy config set work_mem 7MB`;
 
+/** The suffix that a file has while it is written. */
+const TEMPORARY = '[.][0-9a-f]{8}[.](tmp|unfinished)';
+
 /** Lists the files below these paths, except those that a running cluster writes by itself. */
 const listFiles = (paths: string): string => `find ${paths} -regextype egrep \\( -type d -path '*/members/*/data*/*' \
-  -o -regex '.*/(log|wal|proof|member|archive-sequence|.*[.](log|probe|jsonl|new|previous)|(state|state-copy|view-copy|position|proof|damage)[.]json)' \\) -prune \
+  -o -regex '.*/(log|wal|proof|member|archive-sequence|.*[.](log|probe|jsonl|new|previous)|(state|state-copy|view-copy|position|proof|damage)[.]json)(${TEMPORARY})?' \\) -prune \
   -o -printf '%p %u %m\\n' -type f -exec md5sum {} + | sort`;
 
 /** Dumps the server at `$PRIMARY`. */
