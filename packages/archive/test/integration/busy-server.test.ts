@@ -44,24 +44,32 @@ async function writeSegments(count: number): Promise<void> {
   await sql(primary, 'BEGIN; INSERT INTO t VALUES (1); COMMIT; SELECT pg_switch_wal();'.repeat(count));
 }
 
-/** Each checkpoint follows four segments, and waits until all streams and slots have passed those. */
-async function writeCheckpoints(count: number): Promise<void> {
+/**
+ * Each checkpoint follows four segments, and waits until all streams and slots, and the archiver, have passed those.
+ * The server does not always know of the archiver: no agent creates its slot here, and backpressure ends its stream.
+ */
+async function writeCheckpoints(count: number, archiver?: TestArchiver): Promise<void> {
+  const isBehind = async (): Promise<boolean> => {
+    const archivedLsn = archiver ? `'${archiver.status?.newestLsn ?? '0/0'}'` : 'NULL';
+    const behind = `SELECT FROM (SELECT restart_lsn FROM pg_replication_slots UNION ALL
+        SELECT sent_lsn FROM pg_stat_replication UNION ALL SELECT ${archivedLsn}::pg_lsn) s(lsn)
+      WHERE pg_current_wal_lsn() - lsn > 1e6`;
+    return (await sql(primary, behind)).length > 0;
+  };
   for (let step = 0; step < count; step++) {
     await writeSegments(4);
-    const behind = `SELECT FROM (SELECT restart_lsn FROM pg_replication_slots UNION ALL
-        SELECT sent_lsn FROM pg_stat_replication) s(lsn) WHERE pg_current_wal_lsn() - lsn > 1e6`;
-    await until('the WAL is received', async () => (await sql(primary, behind)).length === 0);
+    await until('the WAL is received', async () => !(await isBehind()));
     await sql(primary, 'CHECKPOINT');
   }
 }
 
 /** Suspends the copy's sender, and writes twice the retained WAL. */
-async function outlastRetention<T>(copy: Promise<T>): Promise<T> {
+async function outlastRetention<T>(copy: Promise<T>, archiver?: TestArchiver): Promise<T> {
   const senders = 'SELECT pid FROM pg_stat_progress_basebackup WHERE backup_streamed > 1e6';
   const pid = Number(await until('a running copy', async () => (await sql(primary, senders))[0]?.['pid']));
   process.kill(pid, 'SIGSTOP');
   try {
-    await writeCheckpoints(3);
+    await writeCheckpoints(3, archiver);
   } finally {
     process.kill(pid, 'SIGCONT');
   }
@@ -111,7 +119,7 @@ test('G17: a scheduled backup outlasts the retained WAL', async () => {
   const storage = createStorage('scheduled');
   const archiver = new TestArchiver(sandbox, storage, primary);
   onTestFinished(() => archiver.stop());
-  await outlastRetention(archiver.catchUp());
+  await outlastRetention(archiver.catchUp(), archiver);
   await archiver.catchUp();
   expect(archiver.events.map(({ kind }) => kind)).toEqual(['backup-taken']);
   await expectRestored(storage, 'from-scheduled');
@@ -136,7 +144,7 @@ test('G17: a restore removes the WAL that it has replayed, and keeps a prepared 
   onTestFinished(() => archiver.stop());
   await archiver.catchUp();
   await sql(primary, "BEGIN; INSERT INTO t VALUES (3); PREPARE TRANSACTION 'early'");
-  await writeCheckpoints(16);
+  await writeCheckpoints(16, archiver);
   const [rows, atMs] = [await sql(primary, ROWS), Date.now()];
   await archiver.catchUp();
   await sql(primary, "COMMIT PREPARED 'early'");
