@@ -93,7 +93,7 @@ describe('a read', () => {
     });
   });
 
-  it('is still served while there is no primary, since no new commit can have been acknowledged', () => {
+  it('is still served while there is no primary, if its floor is known', () => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(50n), primary: absent });
     expect(route(view).kind).toBe('replica');
   });

@@ -97,8 +97,7 @@ describe('a proxy that discovers the roles of external servers', () => {
   it('waits when there is no primary yet, and uses the first one that starts', async () => {
     await fixture.primary.server.fence();
     const port = await fixture.proxy();
-    // Read with eventual consistency. The proxy cannot know what was committed before it started, so a strong read
-    // would also wait for the primary.
+    // A strong read would also wait for the primary.
     const c = await fixture.client(port, { options: '-c understudy.consistency=eventual' });
     expect((await c.query('select pg_is_in_recovery() as r from pg_am limit 1')).rows).toEqual([{ r: true }]);
     const writing = c.query('create table later(i int)');
@@ -241,9 +240,12 @@ describe('an external promotion', () => {
     await open.query('begin');
     await open.query('insert into t values (9)');
     await fixture.primary.server.fence();
-    expect((await reader.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
+    const atSessionLevel = '/* understudy:consistency=session */ select i, pg_is_in_recovery() as r from t';
+    expect((await reader.query(atSessionLevel)).rows).toEqual([{ i: 1, r: true }]);
+    const reading = reader.query('select i from t where i = 1');
     const writing = writer.query('insert into t values (2)');
     await promoteExternally(fixture.replica);
+    expect((await reading).rows).toEqual([{ i: 1 }]);
     expect((await writing).rowCount).toBe(1);
     expect(await lastRoute(writer)).toContain(nameOf(fixture.replica));
     expect((await reader.query('select count(*)::int as n from t')).rows).toEqual([{ n: 2 }]);

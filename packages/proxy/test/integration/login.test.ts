@@ -213,11 +213,13 @@ describe('logging in through the proxy', () => {
     await direct.end();
   });
 
-  test('clients can log in and read without a primary', async () => {
+  test('clients can log in, ping and read at the level `session` without a primary', async () => {
     const topology = fixture.topology.current();
     fixture.topology.set({ ...topology, primary: { kind: 'absent', reason: 'an election is under way' } });
     try {
       const c = await connectClient(fixture);
+      expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
+      await c.query("SET understudy.consistency = 'session'");
       expect((await c.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows).toEqual([{ r: true }]);
     } finally {
       fixture.topology.set(topology);

@@ -44,7 +44,7 @@ export class SessionLossHandler {
     if (state.status === 'T' && queue.size === 0 && state.hasLostExplicitLocks)
       state.recordLoss('locks of its transaction');
     const { loss } = state;
-    // Without a primary, reads go on and writes are held.
+    // Without a primary, requests that need one are held, and the others go on.
     if (loss === null) return this.#commitCheckCount === 0 || context.topologyTracker.topology.primary.kind !== 'open';
     const decision = decideOnLostSessionState(this.#gatherFacts(loss));
     switch (decision.kind) {

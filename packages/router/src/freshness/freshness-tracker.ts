@@ -6,7 +6,8 @@
 // is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
 // position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much
 // like raft's read index. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails,
-// as configured.
+// as configured. Without a primary the read waits: the last floor lacks the commits by other routes since its probe, and
+// a primary that no longer answers new connections may still commit on its open ones.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
@@ -287,9 +288,6 @@ export class FreshnessTracker {
   #viewAtBarrier(barrier: ReadBarrier): RouterView {
     const { probeId, floor } = this.#positions.consistencyState;
     barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
-    // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are
-    // the best available.
-    if (barrier.floor === null && this.#positions.view.topology.primary.kind === 'absent') return this.#positions.view;
     if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#positions.view;
     return withReadBarrier(this.#positions.view, barrier);
   }

@@ -64,8 +64,29 @@ describe('a primary is lost', () => {
     return outcome as pg.DatabaseError;
   };
 
-  test('idle clients stay connected, reads continue without a primary, and writes wait for the new one', async () => {
+  test('G4: a strong read waits without a primary, because a replica may lack a commit by another route', async () => {
     const c = await connectClient(fixture);
+    expect((await c.query('SELECT * FROM t')).rows).toEqual([]);
+    await caughtUp();
+    for (const replica of [n2, n3]) {
+      await sql(replica, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'");
+      await sql(replica, 'SELECT pg_reload_conf()');
+      const delayed = "SELECT WHERE current_setting('recovery_min_apply_delay') = '1h'";
+      await until('the replica delays commits', async () => (await sql(replica, delayed)).length);
+    }
+    const open = fixture.topology.current();
+    markPrimaryAbsent('n1 does not answer');
+    await sql(fixture.primary, 'INSERT INTO t VALUES (1)');
+    let isAnswered = false;
+    const reading = c.query('SELECT * FROM t').finally(() => (isAnswered = true));
+    await until('the read is held or answered', async () => isAnswered || fixture.proxy.stats().held === 1);
+    fixture.topology.set(open);
+    expect((await reading).rows).toEqual([{ i: 1 }]);
+  });
+
+  test('idle clients stay connected, `session` reads need no primary, and writes wait for the new one', async () => {
+    const c = await connectClient(fixture);
+    await c.query("SET understudy.consistency = 'session'");
     await c.query('INSERT INTO t VALUES (1)');
     expect((await c.query('SELECT * FROM t')).rows).toEqual([{ i: 1 }]);
     await caughtUp();
