@@ -258,7 +258,13 @@ export class ReadDispatcher {
         ? this.#primary.findServerForNewWork(request) !== null
         : getStandbyClusterSource(topology) === null;
     if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(plan, routeReason(reason));
-    if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+    if (kind === 'hold') {
+      // Followers would begin their own hold only after this one.
+      this.#coalescedReader.abandon();
+      // The hold must not use up the wait for a fresh replica.
+      request.progress.restartRead();
+      return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+    }
     responder.fail(request, this.#createRouteError(reason));
     return 'dispatched';
   }

@@ -17,6 +17,7 @@ import {
   connectClient,
   type ProxyFixture,
   startProxyOn,
+  testProxyOptions,
   toRoutableServer,
 } from '../../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
@@ -82,6 +83,36 @@ describe('a primary is lost', () => {
     await until('the read is held or answered', async () => isAnswered || fixture.proxy.stats().held === 1);
     fixture.topology.set(open);
     expect((await reading).rows).toEqual([{ i: 1 }]);
+  });
+
+  test('the time for which a read is held does not count against its wait for a replica', async () => {
+    await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 20_000, freshWaitMs: 1500 }));
+    const options = '-c understudy.route=replica';
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { options });
+    const open = fixture.topology.current();
+    markPrimaryAbsent('n1 does not answer');
+    // A read without its Sync is not sent before its floor is known.
+    c.send(frontend.encodeParse('', 'TABLE t'), frontend.encodeBind('', ''), frontend.encodeExecute(), frontend.FLUSH);
+    await until('the read is held', async () => fixture.proxy.stats().held === 1);
+    await sql(fixture.primary, 'SELECT pg_sleep(1.6)');
+    fixture.topology.set(open);
+    expect((await c.next()).type).toBe('1');
+    await c.end();
+  });
+
+  test('identical reads are each held, so that none waits for the hold timeout twice', async () => {
+    const clients = await Promise.all([1, 2, 3].map(() => connectClient(fixture)));
+    const read = async (c: pg.Client) => (await c.query('SELECT * FROM t')).rowCount;
+    await until('a read is shared', async () => {
+      await Promise.all(clients.map(read));
+      return fixture.proxy.stats().sharedReads;
+    });
+    const open = fixture.topology.current();
+    markPrimaryAbsent('n1 does not answer');
+    const reading = Promise.all(clients.map(read));
+    await until('all reads are held', async () => fixture.proxy.stats().held === 3);
+    fixture.topology.set(open);
+    expect(await reading).toEqual([0, 0, 0]);
   });
 
   test('idle clients stay connected, `session` reads need no primary, and writes wait for the new one', async () => {
