@@ -6,8 +6,8 @@
 // is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
 // position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much
 // like raft's read index. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails,
-// as configured. Without a primary the read waits: the last floor lacks the commits by other routes since its probe, and
-// a primary that no longer answers new connections may still commit on its open ones.
+// as configured. Without a primary the read waits: the last floor lacks the commits by other routes since its probe,
+// and a primary that no longer answers new connections may still commit on its open ones.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
