@@ -80,7 +80,9 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('links that drop packets in sil
     machines.network.cut(proxy, [address], 'in');
     await running.release();
     await rival.query('select pg_advisory_lock(21), pg_advisory_lock(22)');
-    expect(machines.logs()).toMatch(new RegExp(`the client at ${address}:\\d+ has stopped answering`));
+    // The line reaches the file through the proxy's supervisor, possibly after the locks are free.
+    const line = new RegExp(`the client at ${address}:\\d+ has stopped answering`);
+    await until('the log names the client', () => line.test(machines.logs()));
   });
 
   test('a client outlasts a firewall that forgets idle connections', async () => {
