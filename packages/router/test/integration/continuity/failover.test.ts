@@ -5,6 +5,7 @@ import { histogramCount, type Topology } from '@understudy/core/routing';
 import { frontend, readErrorFields } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { advanceClock } from '../../../../../test/support/clock.ts';
 import { ClusterTemplate } from '../../../../../test/support/cluster-template.ts';
 import {
   failOverTo,
@@ -86,7 +87,8 @@ describe('a primary is lost', () => {
   });
 
   test('the time for which a read is held does not count against its wait for a replica', async () => {
-    await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 20_000, freshWaitMs: 1500 }));
+    const freshWaitMs = 20_000;
+    await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 3 * freshWaitMs, freshWaitMs }));
     const options = '-c understudy.route=replica';
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { options });
     const open = fixture.topology.current();
@@ -94,7 +96,7 @@ describe('a primary is lost', () => {
     // A read without its Sync is not sent before its floor is known.
     c.send(frontend.encodeParse('', 'TABLE t'), frontend.encodeBind('', ''), frontend.encodeExecute(), frontend.FLUSH);
     await until('the read is held', async () => fixture.proxy.stats().held === 1);
-    await sql(fixture.primary, 'SELECT pg_sleep(1.6)');
+    advanceClock(freshWaitMs);
     fixture.topology.set(open);
     expect((await c.next()).type).toBe('1');
     await c.end();

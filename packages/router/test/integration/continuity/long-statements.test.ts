@@ -1,6 +1,7 @@
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
-import { expect, onTestFinished, test, vi } from 'vitest';
+import { expect, onTestFinished, test } from 'vitest';
+import { advanceClock } from '../../../../../test/support/clock.ts';
 import { failOverTo } from '../../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
@@ -22,12 +23,6 @@ import {
 } from '../support/failover-fixture.ts';
 
 useFailoverFixture();
-
-function advanceClock(byMs: number): void {
-  const now = performance.now.bind(performance);
-  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now() + byMs);
-  onTestFinished(() => clock.mockRestore());
-}
 
 async function failOverAfterHoldTimeout(): Promise<void> {
   advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
