@@ -13,6 +13,7 @@ export { planPromotion, requireDemotable } from './checks/standby-checks.ts';
 export { decideNextActions } from './decide.ts';
 export { withFirstPrimary } from './election/bootstrap.ts';
 export { shouldLetLeaseExpire } from './election/fencing.ts';
+export * from './election/quorum-read.ts';
 export * from './election/reachability.ts';
 export { isPrimaryAgentSilent } from './election/triggers.ts';
 export { getVoteFromReport } from './election/votes.ts';
