@@ -15,6 +15,7 @@ import { CatalogCache } from '../packages/router/src/catalog/catalog-cache.ts';
 import { CatalogPoller } from '../packages/router/src/catalog/catalog-poller.ts';
 import { connectAsRouterRole } from '../packages/router/src/pool/internal-connection.ts';
 import { buildTenantSql } from '../test/support/large-catalog.ts';
+import { fixedLookupServers } from '../test/support/lookup-servers.ts';
 import { median } from './lib/stats.ts';
 
 const ROUNDS = 15;
@@ -52,7 +53,7 @@ async function prepareDatabase(): Promise<pg.Client> {
 
 const client = await prepareDatabase();
 const poller = new CatalogPoller({
-  servers: () => [address],
+  servers: fixedLookupServers(() => [address]),
   open: () =>
     connectAsRouterRole(address, {
       router: { ...login, database: DATABASE },

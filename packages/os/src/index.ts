@@ -51,4 +51,13 @@ export { ProgressTimer, waitWhileProgressing } from './progress.ts';
 export { findControllingAccount } from './root/account-paths.ts';
 export { confineRootFileAccess, exceedsPostgresRights, isAccessedAsRoot } from './root/confine.ts';
 export { runConfiguredShellCommand } from './shell-command.ts';
-export { monotonicMs, pollUntil, raceTimeout, SerialQueue, sleep, succeeds, WakeSignal } from './waiting.ts';
+export {
+  monotonicMs,
+  pollUntil,
+  raceTimeout,
+  SerialQueue,
+  shareNextRun,
+  sleep,
+  succeeds,
+  WakeSignal,
+} from './waiting.ts';

@@ -91,3 +91,17 @@ export class SerialQueue {
     await this.#last;
   }
 }
+
+/**
+ * Returns a function that runs `task`, one run at a time. Callers that arrive during a run share the next one, so each
+ * gets the result of a run that began after its call.
+ */
+export function shareNextRun<T>(task: () => Promise<T>): () => Promise<T> {
+  const queue = new SerialQueue();
+  let next: Promise<T> | null = null;
+  return () =>
+    (next ??= queue.run(() => {
+      next = null;
+      return task();
+    }));
+}

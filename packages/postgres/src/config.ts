@@ -1,7 +1,7 @@
 // A server's settings and access rules, and the files that hold them.
 
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
-export { readUnsafeCommitDefaults } from './config/commit-defaults.ts';
+export { readUnsafeCommitDefaults, UNSAFE_COMMIT_DEFAULTS_SQL } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
 export { planFileRepairs } from './config/file-repairs.ts';
 export { findMissingLibraries } from './config/libraries.ts';

@@ -153,8 +153,9 @@ export class ProxyServer {
     let router = createRouter();
     const verifiers: ScramVerifierStore = new ScramVerifierStore(
       this.#options,
-      () => router.serverAddresses,
+      () => router.context.lookupServers,
       message => this.#onEvent({ kind: 'warning', message }),
+      fact => this.#worker.broadcast({ kind: 'role-seen', fact }),
     );
     const acceptor = new ClientAcceptor({
       options: this.#options,
@@ -179,6 +180,7 @@ export class ProxyServer {
       this.#peers,
       this.askClients,
       this.#limit,
+      verifiers.seenRoles,
     );
     this.#components = { server, router, verifiers, acceptor, peerHandler };
     this.#worker.setPeerHandler(peerHandler);
@@ -303,6 +305,7 @@ export class ProxyServer {
       stallingReplicas: context?.freshness.stallingReplicas,
       exhaustedServers: context?.pools.listExhaustedServers(),
       unreachableServers: context?.positions.unreachableServers,
+      outageReads: context?.positions.outageReads,
       readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,
     };

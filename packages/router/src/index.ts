@@ -8,6 +8,7 @@ export { StatementRefused } from './backend/errors.ts';
 export { PreparedInternalQuery } from './backend/internal-query.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export { type BackendCredential, BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
+export { START_TIME_SQL } from './backend/ping.ts';
 export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
 export {
   type BackendTls,
@@ -37,6 +38,7 @@ export {
   unsupportedProtocolError,
   wrongPasswordError,
 } from './errors.ts';
+export { type LookupServer, type LookupServers, ReplicasBehindError } from './freshness/lookup-servers.ts';
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { SharedProbes } from './freshness/shared-probes.ts';
 export type {

@@ -10,6 +10,7 @@ import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
 import { CommitVisibility } from './freshness/commit-visibility.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
+import { LookupServerChooser } from './freshness/lookup-servers.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
 import { ReadCosts } from './freshness/read-costs.ts';
 import { SessionFloors } from './freshness/session-floors.ts';
@@ -44,6 +45,7 @@ import { TopologyTracker } from './topology/topology-tracker.ts';
 const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 /** A smaller lag cannot be measured by the polls, which are 200 ms apart. */
 const MIN_REPORTED_LAG_MS = 300;
+const NO_QUORUM = { obstacle: 'Understudy does not manage the synchronous standbys of these servers' };
 
 /** The state that a router shares with the routers in the proxy's other worker threads. */
 export interface RouterWorker {
@@ -88,6 +90,7 @@ export class Router {
   readonly #primaryStops: PrimaryStopDetector;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
+  readonly #stopMovingReads: () => void;
   readonly #unusableReplicas = new UnusableReplicas();
 
   constructor({
@@ -104,8 +107,14 @@ export class Router {
     tables,
   }: RouterDependencies) {
     const timer = new BackgroundTimer();
-    const positions = new PositionTracker(options, topologySource.current(), worker.sharedProbes);
-    const freshness = new FreshnessTracker(options, positions, new SharedCommitCounter(worker.commitCounterMemory));
+    const commitCounter = new SharedCommitCounter(worker.commitCounterMemory);
+    const positions = new PositionTracker(options, topologySource.current(), {
+      sharedProbes: worker.sharedProbes,
+      commitCounter,
+      readQuorum: async () => (await topologySource.readQuorum?.()) ?? NO_QUORUM,
+    });
+    const freshness = new FreshnessTracker(options, positions, commitCounter);
+    const lookupServers = new LookupServerChooser(options, positions, freshness);
     topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
     topologySource.onMemberRemoved?.(member => stats.readRoutes.forgetMember(member));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
@@ -149,6 +158,7 @@ export class Router {
       timer,
       positions,
       freshness,
+      lookupServers,
       speculativeReads: new SpeculativeReads(positions),
       sessionFloors: new SessionFloors(positions),
       commitVisibility: new CommitVisibility(positions),
@@ -159,7 +169,7 @@ export class Router {
       databases: new DatabaseRegistry(
         options,
         parser,
-        () => this.serverAddresses,
+        lookupServers,
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
         (database, digest) => worker.broadcast({ kind: 'catalog-polled', database, digest }),
@@ -181,6 +191,8 @@ export class Router {
     this.#clientTimeouts = new ClientTimeoutEnforcer(options, () => this.#sessions);
     this.#clientTimeouts.start();
     this.#replicaReadMonitor = new ReplicaReadMonitor(this.context, this.#sessions);
+    positions.outageListeners.add(() => this.#onOutageChange());
+    this.#stopMovingReads = timer.repeat(() => this.#moveReadsOffPrimary());
   }
 
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
@@ -237,6 +249,7 @@ export class Router {
     this.#clientTimeouts.stop();
     this.#interruptedWorkReporter.stop();
     this.#replicaReadMonitor.stop();
+    this.#stopMovingReads();
     this.#primaryStops.stop();
     topologyTracker.stop();
     this.context.replayGate.stop();
@@ -245,6 +258,17 @@ export class Router {
     databases.stop();
     lanes.stop();
     pools.stop();
+  }
+
+  #onOutageChange(): void {
+    const { topologyTracker, positions } = this.context;
+    if (positions.view.outage === null) topologyTracker.endHold();
+    topologyTracker.wakeHeldRequests();
+    this.#moveReadsOffPrimary();
+  }
+
+  #moveReadsOffPrimary(): void {
+    if (this.context.positions.view.outage?.avoidsPrimary) for (const session of this.#sessions) session.leavePrimary();
   }
 
   #applyTopology(): void {

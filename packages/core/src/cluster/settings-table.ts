@@ -188,6 +188,13 @@ export const SETTINGS_TABLE = {
     description:
       'What happens when no replica is fresh enough: wait for up to freshWaitMs and then use the primary, use the primary at once, or return an error.',
   },
+  'routing.withoutPrimary': {
+    type: ['wait', 'stale'],
+    default: 'wait',
+    scope: 'routers',
+    description:
+      'What a read does when the primary has not answered for a second, and the replicas cannot prove that they are fresh enough: wait for a primary, or run on the most advanced replica, where it may miss acknowledged commits.',
+  },
   'routing.continuity': {
     type: ['on', 'commits', 'off'],
     default: 'on',

@@ -7,17 +7,20 @@
 // 3. Let the load balancer pick among the replicas that have replayed up to the floor.
 // 4. If there is no such replica, the read policy decides whether the read waits for replay, falls back to the primary
 //    or fails. A read that may use the primary does not wait for replicas that will be late.
+//
+// While the primary does not answer, a quorum of replicas answers the probes, and nothing falls back to the primary.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
-import { computeFreshnessRequirement, leaveLastReplica } from './freshness-requirement.ts';
+import { computeFreshnessRequirement, type FreshnessRequirement, leaveLastReplica } from './freshness-requirement.ts';
 import {
   areAllReplicasLate,
   findUsableReplica,
   isWorthLeaving,
   pickEjectedReplicaAsLastResort,
+  pickMostAdvancedReplica,
   pickReplica,
 } from './load-balancer.ts';
 import { replayRateIntervalMs } from './replay-rate.ts';
@@ -28,6 +31,8 @@ import { getStandbyClusterSource, type RoutableServer } from './topology.ts';
 
 /** The largest lag of a replica that a busy primary may have caused. */
 const MAX_LAG_BY_PRIMARY_MS = 1_000;
+/** In an outage, a read waits this long for a quorum's floor, and then for a replica, before it counts as held. */
+const QUORUM_WAIT_MS = 250;
 
 /** A statement that needs a server, either outside a transaction or as the first statement of one. */
 export interface RouteRequest {
@@ -39,6 +44,8 @@ export interface RouteRequest {
    */
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
+  /** The session's own level, if `level` is stricter only because a write may follow. See `routeUnprovenRead`. */
+  readonly sessionLevel?: ConsistencyLevel | undefined;
   /**
    * How long the statement has already waited for a fresh replica, which is one that has replayed up to the read's
    * floor. 0 on the first call.
@@ -98,12 +105,59 @@ export function chooseServer(
     freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
   }
   if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
-  if (freshness.kind === 'pending') return routeReadAwaitingProbe(view, request, freshness.probeId, nowMs);
-  const { floor, requiredReplicaId } = freshness;
-  const replica = pickReplica(view, request.level, floor, requiredReplicaId, nowMs, random, request.batchReplicaId);
-  if (replica === null) return routeWithoutFreshReplica(view, request, floor, nowMs);
-  if (replica === view.primary) return routeToPrimary(view, 'shared-read');
-  return { kind: 'replica', replica, reason: 'fresh-replica' };
+  if (freshness.kind === 'floor') {
+    const { floor, requiredReplicaId } = freshness;
+    const replica = pickReplica(view, request.level, floor, requiredReplicaId, nowMs, random, request.batchReplicaId);
+    if (replica !== null)
+      return replica === view.primary
+        ? routeToPrimary(view, 'shared-read')
+        : { kind: 'replica', replica, reason: 'fresh-replica' };
+  }
+  if (view.outage?.hasQuorum) return waitForQuorumOrReplica(view, request, freshness, nowMs);
+  return (
+    (view.outage?.isLong ? routeUnprovenRead(view, request, session, nowMs, random) : null) ??
+    (freshness.kind === 'pending'
+      ? routeReadAwaitingProbe(view, request, freshness.probeId, nowMs)
+      : routeWithoutFreshReplica(view, request, freshness.floor, nowMs))
+  );
+}
+
+/** Routes a read that no replica can serve yet, while floors come from quorum reads. */
+function waitForQuorumOrReplica(
+  view: RouterView,
+  request: RouteRequest,
+  freshness: Exclude<FreshnessRequirement, { kind: 'impossible' }>,
+  nowMs: number,
+): RouteDecision {
+  const timeoutMs = QUORUM_WAIT_MS - request.waitedMs;
+  if (freshness.kind === 'pending')
+    return timeoutMs > 0
+      ? { kind: 'wait-probe', probeId: freshness.probeId, timeoutMs, reason: 'floor-unknown' }
+      : { kind: 'hold', reason: 'floor-unknown' };
+  if (timeoutMs > 0) return { kind: 'wait-replay', floor: freshness.floor, timeoutMs, reason: 'replicas-stale' };
+  const replica = pickEjectedReplicaAsLastResort(view, request.level, freshness.floor, nowMs);
+  return replica ? { kind: 'replica', replica, reason: 'last-resort' } : { kind: 'hold', reason: 'replicas-stale' };
+}
+
+/**
+ * Routes a read whose level cannot be proved in a long outage: at its session's level, or on the most advanced replica
+ * if the operator has chosen that. Returns null if the read must wait.
+ */
+function routeUnprovenRead(
+  view: RouterView,
+  { sessionLevel, batchReplicaId }: RouteRequest,
+  session: SessionConsistencyState,
+  nowMs: number,
+  random: () => number,
+): RouteDecision | null {
+  let replica: ReplicaState | null = null;
+  if (sessionLevel !== undefined) {
+    const own = computeFreshnessRequirement(sessionLevel, session, view, nowMs);
+    if (own.kind === 'floor')
+      replica = pickReplica(view, sessionLevel, own.floor, own.requiredReplicaId, nowMs, random, batchReplicaId);
+  }
+  if (view.policy.withoutPrimary === 'stale') replica ??= pickMostAdvancedReplica(view, nowMs);
+  return replica && { kind: 'replica', replica, reason: 'may-be-stale' };
 }
 
 function routeToPrimary(view: RouterView, reason: RouteReasonCode): RouteDecision {

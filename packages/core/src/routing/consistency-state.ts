@@ -25,7 +25,7 @@ import type { Topology } from './topology.ts';
 export interface RouterConsistencyState {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
-  /** A position at or past every commit that was visible on the primary at the latest answered probe. */
+  /** A position at or past every commit that was acknowledged before the latest answered probe. */
   floor: LsnFloor;
   /**
    * ID of the probe that will return a position at or past every commit acknowledged so far, or 0 if no probe is
@@ -126,6 +126,16 @@ export function recordPrimaryPosition(
   const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
   recordProbeAnswered(router.probes, probeId);
   if (floor !== router.floor) router.floor = mergeLsnFloors(router.floor, floor, topology);
+}
+
+/**
+ * Records that a quorum read has answered probe `probeId`. Its floor replaces the earlier one, which may include WAL that
+ * the primary has not sent to any replica. No acknowledged commit lies in that WAL.
+ */
+export function recordQuorumFloor(router: RouterConsistencyState, probeId: number, floor: LsnFloor): void {
+  if (probeId <= router.probes.lastAnsweredId) return;
+  recordProbeAnswered(router.probes, probeId);
+  router.floor = floor;
 }
 
 /**

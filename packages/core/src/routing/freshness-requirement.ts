@@ -5,7 +5,7 @@
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import { recordCommit, type SessionConsistencyState } from './consistency-state.ts';
-import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
+import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { isProbeAnswered, nextProbeId } from './probes.ts';
 import type { RouterView } from './router-view.ts';
 import { getStandbyClusterSource } from './topology.ts';
@@ -18,6 +18,21 @@ export function applyProbeResults(session: SessionConsistencyState, view: Router
     session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
     session.primaryProbeId = 0;
   }
+  if (view.outage?.hasQuorum) replaceUnreachableFloor(session, view);
+}
+
+/**
+ * A floor from the primary may include WAL that no replica has received. The next quorum read takes its place, because
+ * it covers every acknowledged commit. The replicas' positions cover what the session has read there.
+ */
+function replaceUnreachableFloor(session: SessionConsistencyState, view: RouterView): void {
+  const { consistencyState, topology } = view;
+  let reachable = consistencyState.floor;
+  for (const { position } of view.candidates)
+    if (position.timeline === reachable.timeline && position.lsn > reachable.lsn) reachable = position;
+  if (hasReachedLsnFloor(reachable, session.floor, topology)) return;
+  session.floor = reachable;
+  session.primaryProbeId = nextProbeId(consistencyState.probes);
 }
 
 function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterView, nowMs: number): void {

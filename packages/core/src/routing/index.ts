@@ -29,6 +29,7 @@ export * from './floors.ts';
 export * from './freshness-requirement.ts';
 export * from './lag-tracker.ts';
 export * from './load-balancer.ts';
+export * from './outage.ts';
 export * from './overdue-reads.ts';
 export * from './placement.ts';
 export * from './probes.ts';

@@ -110,6 +110,16 @@ export function findUsableReplica({ candidates, policy }: RouterView, nowMs: num
   return null;
 }
 
+/** Returns the usable replica that has replayed the most WAL, the least busy of equal ones, or null if there is none. */
+export function pickMostAdvancedReplica({ candidates, policy }: RouterView, nowMs: number): ReplicaState | null {
+  const usable = candidates.filter(each => isReplicaUsable(each, STRONG_CONSISTENCY, nowMs, policy.balance));
+  return usable.sort((a, b) => compareReplayPositions(b, a) || a.inFlight - b.inFlight)[0] ?? null;
+}
+
+/** Orders replicas by timeline, and then by the WAL that they have replayed. */
+export const compareReplayPositions = ({ position: a }: ReplicaState, { position: b }: ReplicaState): number =>
+  a.timeline - b.timeline || Number(a.lsn - b.lsn);
+
 /** True if the measured replay rates say that no usable replica will reach the floor within `timeoutMs`. */
 export function areAllReplicasLate(view: RouterView, floor: LsnFloor, timeoutMs: number, nowMs: number): boolean {
   for (const each of view.candidates) {

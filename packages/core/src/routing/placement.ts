@@ -22,9 +22,11 @@ export function narrowView(
 }
 
 /** Returns true if a read may run on the primary now, instead of on a replica. */
-export function mayUsePrimary({ policy, topology }: RouterView, preference: ReadRoutingOptions['preference']): boolean {
+export function mayUsePrimary(view: RouterView, preference: ReadRoutingOptions['preference']): boolean {
+  const { policy, topology, outage } = view;
   return (
     preference === 'auto' &&
+    !outage?.isLong &&
     policy.readsOnPrimary !== 'never' &&
     policy.onStale !== 'error' &&
     topology.primary.kind === 'open'

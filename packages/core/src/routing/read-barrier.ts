@@ -36,6 +36,8 @@ export interface ReadPlacement {
 export interface ReadRoutingOptions extends ReadPlacement {
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
+  /** See `RouteRequest.sessionLevel`. */
+  readonly sessionLevel?: ConsistencyLevel | undefined;
   /** The time of the decision, on the monotonic clock. */
   readonly nowMs: number;
   /** How long the read has already waited for a replica to become fresh enough. */

@@ -13,6 +13,9 @@ const ROUTE_REASONS = {
   write: { description: 'needs the primary' },
   'fresh-replica': { description: 'a read, on the replica that is fresh enough and should answer first' },
   'last-resort': { description: 'a read, on a replica with recent failures, because there is no other' },
+  'may-be-stale': {
+    description: 'a read that may be stale, because the primary does not answer and freshness cannot be proved',
+  },
   'read-only-transaction': { description: 'in a transaction that has only read' },
 
   'write-transaction': {
@@ -180,6 +183,30 @@ export const routeReason = (code: RouteReasonCode, detail = ''): RouteReason => 
 /** Returns true if the reason is a statement's classification, as opposed to the state of a session or the cluster. */
 export const isClassificationCode = (code: RouteReasonCode): code is ClassificationReasonCode =>
   !(code in ROUTE_REASONS);
+
+/** The reasons for which a read uses the primary only because that is quicker, or because of a passing condition. */
+const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
+  'shared-read',
+  'cheaper-on-primary',
+  'primary-trial',
+  'no-replica',
+  'replicas-stale',
+  'replicas-late',
+  'floor-unknown',
+  'replica-unreachable',
+  'replica-lacks-role',
+  'catalog-stale',
+  'function-unknown',
+  'relation-unknown',
+  'transaction-snapshot',
+  'transaction-will-write',
+  'primary-unconfirmed',
+  'primary-draining',
+  'primary-absent',
+]);
+
+/** True if a read that goes to the primary for this reason is worth routing again when the primary does not answer. */
+export const isAvoidableReason = ({ code }: RouteReason): boolean => AVOIDABLE_REASONS.has(code);
 
 /** True if the reason describes one statement's text, and so cannot explain the route of another. */
 export const isReasonOfText = ({ code }: RouteReason): boolean => isClassificationCode(code);

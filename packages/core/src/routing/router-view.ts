@@ -5,6 +5,7 @@ import type { MemberId } from '../cluster/member.ts';
 import { isSameRoute } from './address.ts';
 import type { RouterConsistencyState } from './consistency-state.ts';
 import { currentTimeline } from './floors.ts';
+import type { PrimaryOutage } from './outage.ts';
 import type { ReadBarrier } from './read-barrier.ts';
 import {
   createReplicaState,
@@ -31,6 +32,8 @@ export interface ReadPolicy {
    */
   readonly onStale: 'wait' | 'primary' | 'error';
   readonly freshWaitMs: number;
+  /** What a read does in a long outage if no replica can be proved fresh enough. */
+  readonly withoutPrimary: 'wait' | 'stale';
   /** The router's zone, or null to ignore zones. */
   readonly zone: string | null;
   /** The replicas that serve only certain roles, by role. */
@@ -42,16 +45,19 @@ export const DEFAULT_READ_POLICY: ReadPolicy = {
   readsOnPrimary: 'fallback',
   onStale: 'wait',
   freshWaitMs: 20,
+  withoutPrimary: 'wait',
   zone: null,
   roleReplicas: new Map(),
 };
 
 /**
- * Everything a routing decision depends on besides the statement and the session. It is rebuilt when the topology or
- * the policy changes.
+ * Everything a routing decision depends on besides the statement and the session. It is rebuilt when the topology, the
+ * outage or the policy changes.
  */
 export interface RouterView {
   readonly topology: Topology;
+  /** Null while the primary answers. */
+  readonly outage: PrimaryOutage | null;
   /**
    * The servers that can be picked for a read, those in the router's zone first. Includes the primary if it shares the
    * reads.
@@ -80,6 +86,7 @@ export interface RouterView {
 }
 
 export interface RouterViewInput extends Pick<RouterView, 'topology' | 'consistencyState' | 'policy'> {
+  readonly outage?: PrimaryOutage | null;
   /** The states of the topology's replicas, which carry over from one view to the next. */
   readonly replicas: readonly ReplicaState[];
   /** The primary's load state, from {@link createReadCandidateForPrimary}. Needed only for `readsOnPrimary: share`. */
@@ -91,8 +98,8 @@ export interface RouterViewInput extends Pick<RouterView, 'topology' | 'consiste
  * replicas.
  */
 export function buildRouterView(input: RouterViewInput): RouterView {
-  const { topology, consistencyState, policy } = input;
-  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
+  const { topology, outage = null, consistencyState, policy } = input;
+  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open' && !outage;
   const primary = primarySharesReads ? input.primary : null;
   const allCandidates = primary ? [...input.replicas, primary] : input.replicas;
   const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;
@@ -102,6 +109,7 @@ export function buildRouterView(input: RouterViewInput): RouterView {
   const maxWeight = Math.max(0, ...candidates.map(candidate => candidate.server.weight));
   return {
     topology,
+    outage,
     candidates,
     candidatesById,
     localCandidateCount: localCandidates.length,
@@ -123,6 +131,7 @@ export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterVie
     view;
   return {
     topology,
+    outage: view.outage,
     candidates,
     candidatesById,
     localCandidateCount,

@@ -41,6 +41,7 @@ export function chooseSpeculation(
   const { topology, consistencyState } = view;
   const isStrong = level.kind === 'strong';
   if ((!isStrong && level.kind !== 'session') || topology.primary.kind !== 'open' || topology.isStale) return null;
+  if (view.outage !== null) return null;
   applyProbeResults(session, view, nowMs);
   const requiredId = session.replicaId ?? onlyReplicaId;
   if (onlyReplicaId !== null && requiredId !== onlyReplicaId) return null;

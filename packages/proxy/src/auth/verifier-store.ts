@@ -5,15 +5,17 @@ import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { getServerKey } from '@understudy/core/routing';
-import type { BackendConnection, ClientIdentity, ServerAddress } from '@understudy/router';
+import type { BackendConnection, ClientIdentity, LookupServer, LookupServers, ServerAddress } from '@understudy/router';
 import {
   buildLoginProfileQuery,
   connectAsRouterRole,
+  getRoleAttributes,
   IS_USER_SECRET_TRUSTED_SQL,
   isLoginRevoked,
   type LoginProfile,
   PreparedInternalQuery,
   parseLoginProfile,
+  ReplicasBehindError,
   StatementRefused,
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
@@ -21,6 +23,7 @@ import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } f
 import { LRUCache } from 'lru-cache';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt, isPasswordRejected } from './derive-verifier.ts';
+import { type RoleFact, SeenRoles, toRoleFact } from './seen-roles.ts';
 
 /**
  * Builds the query for the verifier of the role `$1`, and its profile in the database `$2`. All names are
@@ -75,6 +78,11 @@ const mayReadCatalog = new WeakMap<BackendConnection, boolean>();
 type Rows = (string | null)[][];
 type Lookup = (connection: BackendConnection) => Promise<Rows>;
 
+interface Answer {
+  readonly rows: Rows;
+  readonly from: LookupServer;
+}
+
 /** A role's verifier and login properties, as stored on the servers. */
 interface RoleRecord {
   /** At most one of `verifier` and `md5Hash` is set. */
@@ -87,6 +95,7 @@ interface RoleRecord {
 
 interface CacheEntry {
   readonly role: RoleRecord | null;
+  readonly facts: readonly RoleFact[];
   readonly atMs: number;
 }
 
@@ -114,6 +123,8 @@ const PASSWORD_CHECK_TTL_MS = 2_000;
 const KEY_SIZE_LIMIT = { maxSize: 4 * 1024 * 1024, sizeCalculation: (_: unknown, key: string): number => key.length };
 const MAX_MD5_WARNINGS = 20;
 const SERVER_POLL_MS = 50;
+/** A login yields the facts of its role, of the role in its database, and perhaps of the role's groups. */
+const FACTS_PER_LOGIN = 3;
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
 export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
@@ -124,8 +135,9 @@ export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
 /** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
 export class ScramVerifierStore {
   readonly #options: ProxyOptions;
-  /** Returns the servers to query, in order of preference. */
-  readonly #servers: () => readonly ServerAddress[];
+  /** A proxy replaces its router, and with it this object, when the servers are replaced. */
+  readonly #servers: () => LookupServers;
+  readonly seenRoles: SeenRoles;
   readonly #cache: LRUCache<string, CacheEntry>;
   /** The last lookup of each role and database, until it has ended. */
   readonly #lastLookups = new Map<string, { readonly result: Promise<RoleRecord | null>; hasBegun: boolean }>();
@@ -134,15 +146,18 @@ export class ScramVerifierStore {
   readonly #rejections: LRUCache<string, Promise<boolean>>;
   readonly #md5RolesWarnedAbout = new Set<string>();
   readonly #onWarning: (message: string) => void;
-  #connection: BackendConnection | null = null;
+  /** By address. Those to replicas are closed when the primary has answered. */
+  readonly #connections = new Map<string, BackendConnection>();
   #term = beginTerm(0);
   #hasEnded = false;
 
   constructor(
     options: ProxyOptions,
-    servers: () => readonly ServerAddress[],
+    servers: () => LookupServers,
     onWarning: (message: string) => void = () => undefined,
+    announce: (fact: RoleFact) => void = () => undefined,
   ) {
+    this.seenRoles = new SeenRoles(FACTS_PER_LOGIN * options.maxSecrets, () => servers().mark(), announce);
     this.#onWarning = onWarning;
     this.#options = options;
     this.#cache = new LRUCache<string, CacheEntry>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
@@ -180,14 +195,17 @@ export class ScramVerifierStore {
     const { secrets } = this.#options;
     if (secrets.kind !== 'users' || !parseScramVerifier(secrets.passwords[identity.user] ?? '')) return false;
     const key = JSON.stringify([identity, database]);
+    const { usesPrimary, addresses } = this.#servers();
+    // A replica may still accept a password that the primary has rejected.
+    if (!usesPrimary && (await this.#rejections.peek(key, { allowStale: true }))) return true;
     let isRejected = this.#rejections.get(key);
     if (isRejected === undefined)
-      this.#rejections.set(key, (isRejected = isPasswordRejected(this.#servers(), identity, this.#options, database)));
+      this.#rejections.set(key, (isRejected = isPasswordRejected(addresses, identity, this.#options, database)));
     return await isRejected;
   }
 
   get #areServersExternal(): boolean {
-    return this.#servers().some(({ identity }) => identity !== undefined);
+    return this.#servers().addresses.some(({ identity }) => identity !== undefined);
   }
 
   /**
@@ -216,8 +234,10 @@ export class ScramVerifierStore {
    * not count. Rejects if no server is reachable.
    */
   async lookupGroups(role: string): Promise<readonly string[]> {
-    const rows = await this.#retryWhileNoServer(() => this.#query(QUERIES.groups, role));
-    return rows.map(([name]) => name ?? '');
+    const { rows, from } = await this.#retryWhileNoServer(() => this.#query(QUERIES.groups, role));
+    const groups = rows.map(([name]) => name ?? '');
+    this.#requireNotOutdated([toRoleFact(['groups', role], groups.toSorted())], from);
+    return groups;
   }
 
   /**
@@ -225,7 +245,7 @@ export class ScramVerifierStore {
    * role. Rejects if no server is reachable.
    */
   async lookupInheritedRoles(role: string): Promise<readonly string[]> {
-    const rows = await this.#query(QUERIES.inheritedRoles, role);
+    const { rows } = await this.#query(QUERIES.inheritedRoles, role);
     return rows.map(([name]) => name ?? '');
   }
 
@@ -234,7 +254,7 @@ export class ScramVerifierStore {
    * Rejects if no server is reachable.
    */
   async lookupStoredSetting(role: string, database: string, name: string): Promise<string | null> {
-    const rows = await this.#query(QUERIES.storedSetting, role, database, `${name}=`);
+    const { rows } = await this.#query(QUERIES.storedSetting, role, database, `${name}=`);
     return rows[0]?.[0]?.slice(name.length + 1) ?? null;
   }
 
@@ -246,19 +266,17 @@ export class ScramVerifierStore {
     if (term === this.#term.number) return;
     this.#term.end.abort();
     this.#term = beginTerm(term);
-    this.#connection?.destroy(new Error('the primary has changed'));
-    this.#connection = null;
+    for (const connection of this.#connections.values()) connection.destroy(new Error('the primary has changed'));
   }
 
   forgetRoles(): void {
-    for (const cache of [this.#cache, this.#derivedVerifiers, this.#rejections]) cache.clear();
+    for (const cache of [this.#cache, this.#derivedVerifiers, this.#rejections, this.seenRoles]) cache.clear();
   }
 
   end(): void {
     this.#hasEnded = true;
     this.#term.end.abort();
-    this.#connection?.end();
-    this.#connection = null;
+    for (const connection of this.#connections.values()) connection.end();
   }
 
   /**
@@ -271,7 +289,7 @@ export class ScramVerifierStore {
       try {
         return await attempt();
       } catch (error) {
-        if (this.#servers().length > 0 || performance.now() > deadlineMs) throw error;
+        if (this.#servers().addresses.length > 0 || performance.now() > deadlineMs) throw error;
         await sleep(SERVER_POLL_MS);
         if (this.#hasEnded) throw error;
       }
@@ -292,6 +310,7 @@ export class ScramVerifierStore {
     const isRefused = this.#areServersExternal && (isLoginRevoked(failure) || failure instanceof StatementRefused);
     const maxAgeMs = isRefused ? PASSWORD_CHECK_TTL_MS : this.#options.secretTtlMs;
     if (cached === undefined || performance.now() - cached.atMs > maxAgeMs) throw failure;
+    if (failure instanceof ReplicasBehindError || !this.seenRoles.areLatest(cached.facts)) throw failure;
     return cached.role;
   }
 
@@ -319,18 +338,29 @@ export class ScramVerifierStore {
 
   async #fetch(user: string, database: string): Promise<RoleRecord | null> {
     const { secrets } = this.#options;
-    const role =
+    const found =
       secrets.kind === 'users'
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
-        : parseRoleRecord(await this.#queryRole(secrets.kind, user, database));
-    this.#cache.set(cacheKey(user, database), { role, atMs: performance.now() });
+        : await this.#queryRole(secrets.kind, user, database).then(answer => ({
+            answer,
+            role: parseRoleRecord(answer.rows),
+          }));
+    const role = found?.role ?? null;
+    const facts = found === null ? [] : listRoleFacts(user, database, found.answer.rows, role);
+    if (found !== null) this.#requireNotOutdated(facts, found.answer.from);
+    this.#cache.set(cacheKey(user, database), { role, facts, atMs: performance.now() });
     return role;
   }
 
-  async #queryRole(kind: 'function' | 'catalog', ...names: [user: string, database: string]): Promise<Rows> {
+  #requireNotOutdated(facts: readonly RoleFact[], from: LookupServer): void {
+    if (!this.seenRoles.accept(facts, from))
+      throw new ReplicasBehindError(`${from.server.id} has not replayed the latest changes of roles`);
+  }
+
+  async #queryRole(kind: 'function' | 'catalog', ...names: [user: string, database: string]): Promise<Answer> {
     if (kind === 'catalog') return await this.#query(QUERIES.catalog, ...names);
     if (!this.#areServersExternal) return await this.#run(connection => queryRoleOnMember(connection, names));
-    if ((await this.#query(QUERIES.isFunctionTrusted))[0]?.[0] === 't')
+    if ((await this.#query(QUERIES.isFunctionTrusted)).rows[0]?.[0] === 't')
       return await this.#query(QUERIES.function, ...names);
     const message = 'understudy.user_secret is missing, or it or its schema belongs to a less privileged role';
     throw new StatementRefused({ severity: 'ERROR', code: '42501', message });
@@ -344,23 +374,25 @@ export class ScramVerifierStore {
     user: string,
     database: string,
     passwords: Readonly<Record<string, string>>,
-  ): Promise<RoleRecord | null> {
+  ): Promise<{ readonly role: RoleRecord; readonly answer: Answer } | null> {
     const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, password);
     if (verifier === null) return null;
-    const [row] = await this.#query(QUERIES.profile, user, database);
-    return { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(row) };
+    const answer = await this.#query(QUERIES.profile, user, database);
+    return { answer, role: { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(answer.rows[0]) } };
   }
 
   async #deriveVerifier(user: string, password: string): Promise<ScramVerifier | null> {
     const atMs = performance.now();
     const cached = this.#derivedVerifiers.get(user);
     if (cached?.password === password && atMs - cached.atMs <= PASSWORD_CHECK_TTL_MS) return cached.verifier;
+    // A replica may still accept a password that the primary has rejected.
+    if (cached?.password === password && !this.#servers().usesPrimary && (await cached.verifier) === null) return null;
     const verifier = Promise.resolve(
       parseScramVerifier(password) ??
         this.#retryInNewTerm(() =>
-          deriveVerifierWithServerSalt(this.#servers(), user, password, this.#mockSalt(user), this.#options),
+          deriveVerifierWithServerSalt(this.#servers().addresses, user, password, this.#mockSalt(user), this.#options),
         ),
     );
     verifier.catch(() => this.#derivedVerifiers.delete(user));
@@ -368,45 +400,42 @@ export class ScramVerifierStore {
     return verifier;
   }
 
-  #query(query: PreparedInternalQuery, ...parameters: string[]): Promise<Rows> {
+  #query(query: PreparedInternalQuery, ...parameters: string[]): Promise<Answer> {
     return this.#run(connection => query.run(connection, parameters));
   }
 
-  #run(lookup: Lookup): Promise<Rows> {
+  #run(lookup: Lookup): Promise<Answer> {
     return this.#retryInNewTerm(term => this.#queryFirstReachableServer(lookup, term));
   }
 
-  async #queryFirstReachableServer(lookup: Lookup, term: Term): Promise<Rows> {
-    const [preferredServer] = this.#servers();
-    // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
-    // primary, and a replica's copy of the roles may be out of date.
-    if (
-      this.#connection !== null &&
-      preferredServer !== undefined &&
-      !isConnectedTo(this.#connection, preferredServer)
-    ) {
-      this.#connection.end();
-      this.#connection = null;
-    }
-    if (this.#connection !== null) {
-      try {
-        return await this.#queryWithTimeout(this.#connection, lookup);
-      } catch (error) {
-        if (isCausedByName(error) || term !== this.#term) throw error;
-        this.#connection?.destroy(new Error('the lookup of a role failed'));
-        this.#connection = null;
-      }
-    }
+  async #queryFirstReachableServer(lookup: Lookup, term: Term): Promise<Answer> {
+    const servers = this.#servers();
     let failure: Error = new Error('no server is known');
-    for (const address of this.#servers()) {
+    for await (const from of servers.list()) {
       try {
-        return await this.#queryWithTimeout(await this.#open(address), lookup);
+        return { from, rows: await servers.unlessAvoided(from.server, this.#queryServer(from.server, lookup, term)) };
       } catch (error) {
         if (isCausedByName(error) || term !== this.#term) throw error;
         failure = error as Error;
       }
     }
     throw failure;
+  }
+
+  /** Tries a new connection if the existing one fails. */
+  async #queryServer(address: ServerAddress, lookup: Lookup, term: Term): Promise<Rows> {
+    const existing = this.#connections.get(getServerKey(address));
+    if (this.#connections.size > 1 && this.#servers().usesPrimary)
+      for (const other of this.#connections.values()) if (other !== existing && other.isIdle) other.end();
+    if (existing?.isLost === false) {
+      try {
+        return await this.#queryWithTimeout(existing, lookup);
+      } catch (error) {
+        if (isCausedByName(error) || term !== this.#term) throw error;
+        existing.destroy(new Error('the lookup of a role failed'));
+      }
+    }
+    return await this.#queryWithTimeout(await this.#open(address), lookup);
   }
 
   async #queryWithTimeout(connection: BackendConnection, lookup: Lookup): Promise<Rows> {
@@ -432,10 +461,11 @@ export class ScramVerifierStore {
 
   async #connect(address: ServerAddress, signal: AbortSignal): Promise<BackendConnection> {
     const connection = await connectAsRouterRole(address, this.#options, { signal });
-    this.#connection?.end();
-    this.#connection = connection;
+    const key = getServerKey(address);
+    this.#connections.get(key)?.end();
+    this.#connections.set(key, connection);
     connection.socket.once('close', () => {
-      if (this.#connection === connection) this.#connection = null;
+      if (this.#connections.get(key) === connection) this.#connections.delete(key);
     });
     return connection;
   }
@@ -459,11 +489,14 @@ function parseRoleRecord([row]: Rows): RoleRecord | null {
   };
 }
 
+/** What concerns the role in every database is a fact of its own, so that a login to another database cannot undo it. */
+const listRoleFacts = (user: string, database: string, [row]: Rows, role: RoleRecord | null): readonly RoleFact[] => [
+  toRoleFact(['role', user], [row?.[0], role && getRoleAttributes(role.login)]),
+  toRoleFact(['login', user, database], [role?.login.signature]),
+];
+
 /** True if the database's encoding cannot hold a client's text. That must not cost other logins their connection. */
 const isCausedByName = (error: unknown): boolean =>
   error instanceof StatementRefused && /^(?:22|0A)/.test(error.fields.code);
 
 const cacheKey = (user: string, database: string): string => `${user}\0${database}`;
-
-const isConnectedTo = ({ address }: BackendConnection, server: ServerAddress): boolean =>
-  getServerKey(address) === getServerKey(server);

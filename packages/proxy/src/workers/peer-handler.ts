@@ -5,6 +5,7 @@ import type { RouterNotification, SessionContext } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
+import type { SeenRoles } from '../auth/seen-roles.ts';
 import type { ClientLimit } from '../client-limit.ts';
 import type { ClientRegistry } from '../client-registry.ts';
 import type { ProxyPeers } from '../peers/proxy-peers.ts';
@@ -24,6 +25,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #peers: ProxyPeers;
   readonly #askClients: RouterSource['ask'];
   readonly #limit: ClientLimit;
+  readonly #seenRoles: SeenRoles;
 
   constructor(
     clients: ClientRegistry,
@@ -33,6 +35,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     peers: ProxyPeers,
     askClients: RouterSource['ask'],
     limit: ClientLimit,
+    seenRoles: SeenRoles,
   ) {
     this.#clients = clients;
     this.#context = context;
@@ -41,6 +44,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     this.#peers = peers;
     this.#askClients = askClients;
     this.#limit = limit;
+    this.#seenRoles = seenRoles;
   }
 
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
@@ -82,6 +86,9 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         return;
       case 'full':
         this.#limit.recordFull(performance.now());
+        return;
+      case 'role-seen':
+        this.#seenRoles.onPeerFact(notification.fact);
         return;
       case 'login-failed':
         this.#acceptor.recordLoginFailureFromOtherWorker(notification.address, notification.user);

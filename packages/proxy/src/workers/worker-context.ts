@@ -5,6 +5,7 @@ import { type RouterWorker, SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { ClientsRequest, ClientsResponse } from '../activity/sources.ts';
 import type { AdminRowByTable, WorkerTableName } from '../admin/tables.ts';
+import type { RoleFact } from '../auth/seen-roles.ts';
 import type { PeerRequest } from '../peers/peer-protocol.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 
@@ -35,6 +36,7 @@ export type WorkerPeerNotification =
   | RouterPeerMessage
   /** The router has reached `maxClients`. */
   | { readonly kind: 'full' }
+  | { readonly kind: 'role-seen'; readonly fact: RoleFact }
   | { readonly kind: 'login-failed'; readonly address: string; readonly user: string };
 
 /** Handles the messages that a worker receives from other workers. */

@@ -2,6 +2,7 @@ import { once } from 'node:events';
 import { createServer, type Server, type Socket } from 'node:net';
 import type { ServerAddress } from '@understudy/router';
 import { afterEach, describe, expect, it } from 'vitest';
+import { fixedLookupServers } from '../../../../test/support/lookup-servers.ts';
 import { ScramVerifierStore } from '../../src/auth/verifier-store.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../src/options.ts';
 
@@ -48,7 +49,7 @@ describe('VerifierStore', () => {
     servers.push(await SilentServer.start(), await SilentServer.start(), await SilentServer.start());
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
     let term = 0;
-    const verifiers = new ScramVerifierStore(options, () => [servers[term]!.address]);
+    const verifiers = new ScramVerifierStore(options, () => fixedLookupServers(() => [servers[term]!.address]));
     const outcome = verifiers.lookup('anna', 'anna').catch((error: Error) => error.message);
     for (const server of servers) {
       term = servers.indexOf(server);
@@ -62,7 +63,9 @@ describe('VerifierStore', () => {
   it('a lookup in progress tries no further server once the store has ended', async () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    const verifiers = new ScramVerifierStore(options, () => servers.map(({ address }) => address));
+    const verifiers = new ScramVerifierStore(options, () =>
+      fixedLookupServers(() => servers.map(({ address }) => address)),
+    );
     const lookup = verifiers.lookup('anna', 'anna');
     await servers[0]!.connected;
     verifiers.end();

@@ -155,3 +155,10 @@ export class BackendLogin {
     }
   }
 }
+
+/** SQLSTATEs of a server that is starting or stopping. A retry may succeed. */
+const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
+
+/** True if a server that is neither starting nor stopping has refused a login. */
+export const isLoginRefusedForGood = (error: unknown): boolean =>
+  error instanceof LoginRefused && !TRANSIENT_LOGIN_ERRORS.has(error.fields.code);

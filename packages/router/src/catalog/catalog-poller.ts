@@ -20,6 +20,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
+import type { LookupServers } from '../freshness/lookup-servers.ts';
 import { NoRoomForCatalog } from '../pool/catalog-connections.ts';
 import { DATABASE_OID_SQL } from '../pool/login-defaults.ts';
 import { ResultTypeCheck } from './result-type-check.ts';
@@ -58,8 +59,7 @@ const QUERY_TIMEOUT_MS = 30_000;
 export type LoadGoal = 'up-to-date' | 'next-poll';
 
 export interface CatalogPollerOptions {
-  /** Returns the servers that can be queried, the primary first. */
-  readonly servers: () => readonly ServerAddress[];
+  readonly servers: Pick<LookupServers, 'list' | 'onAvoided' | 'unlessAvoided'>;
   readonly open: (address: ServerAddress) => Promise<BackendConnection>;
   readonly extensionFunctions?: () => ExtensionFunctions | undefined;
   /** Returns true if the database may hold a connection between polls; see `mayPollCatalog`. */
@@ -427,18 +427,16 @@ export class CatalogPoller {
   }
 
   async #ensureConnection(): Promise<BackendConnection> {
-    const existing = this.#connection;
-    if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
-    this.#closeConnection();
     // On a full server, the wait for a connection can be long.
     const outage = setTimeout(() => (this.#needsPoll = this.#lacksConnection = true), MAX_OUTAGE_MS).unref();
-    const opened = await this.#openFirstAvailableServer().finally(() => clearTimeout(outage));
+    const opened = await this.#connectToFirstAvailableServer().finally(() => clearTimeout(outage));
+    this.#lacksConnection = false;
+    if (opened === this.#connection) return opened;
     if (this.#stopped || this.#isPollingSuspended) {
       opened.end();
       throw new Error('nobody asks for the database any more');
     }
     this.#connection = opened;
-    this.#lacksConnection = false;
     // In another database of the same name, and after pg_upgrade, the copy's OIDs mean other objects.
     const major = Number.parseInt(opened.parameters.get('server_version') ?? '0', 10);
     const identity = `${major} ${await this.#queryValue(opened, `SELECT ${DATABASE_OID_SQL}`)}`;
@@ -452,17 +450,22 @@ export class CatalogPoller {
     return opened;
   }
 
-  #isOnPreferredServer({ address }: BackendConnection): boolean {
-    const first = this.#options.servers()[0];
-    return first !== undefined && getServerKey(first) === getServerKey(address);
-  }
-
-  async #openFirstAvailableServer(): Promise<BackendConnection> {
+  /** Returns the current connection if it leads to that server. */
+  async #connectToFirstAvailableServer(): Promise<BackendConnection> {
+    const { servers, open } = this.#options;
     let failure: unknown = new Error('there is no server');
-    for (const address of this.#options.servers()) {
+    for await (const { server } of servers.list()) {
+      const existing = this.#connection;
+      if (existing?.isLost === false && getServerKey(existing.address) === getServerKey(server)) return existing;
+      this.#closeConnection();
+      const opening = open(server);
       try {
-        return await this.#options.open(address);
+        return await servers.unlessAvoided(server, opening);
       } catch (error) {
+        opening.then(
+          connection => connection.end(),
+          () => undefined,
+        );
         // A replica's catalog may be behind, so it is no substitute for that of a busy primary.
         if (error instanceof NoRoomForCatalog) throw error;
         failure = error;
@@ -536,7 +539,11 @@ export class CatalogPoller {
   #withTimeout<T>(connection: BackendConnection, work: Promise<T>): Promise<T> {
     const onTimeout = (): void => connection.destroy(new Error(`a query took more than ${QUERY_TIMEOUT_MS / 1000} s`));
     const timer = setTimeout(onTimeout, QUERY_TIMEOUT_MS).unref();
-    return work.finally(() => clearTimeout(timer));
+    const stopWatching = this.#options.servers.onAvoided(connection.address, cause => connection.destroy(cause));
+    return work.finally(() => {
+      clearTimeout(timer);
+      stopWatching();
+    });
   }
 
   /**

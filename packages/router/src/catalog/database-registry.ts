@@ -21,6 +21,7 @@ import {
   type SchemaVersion,
 } from '../backend/query-text-cache.ts';
 import type { ServerAddress } from '../backend/socket.ts';
+import type { LookupServers } from '../freshness/lookup-servers.ts';
 import type { RouterOptions } from '../options.ts';
 import type { CatalogConnections } from '../pool/catalog-connections.ts';
 import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
@@ -71,7 +72,7 @@ interface Database {
 export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
-  readonly #getServers: () => readonly ServerAddress[];
+  readonly #lookupServers: LookupServers;
   readonly #getConnections: (server: ServerAddress) => CatalogConnections;
   readonly #warn: (message: string) => void;
   readonly #announcePoll: (database: string, digest: string) => void;
@@ -98,7 +99,7 @@ export class DatabaseRegistry {
   constructor(
     options: RouterOptions,
     parser: SqlParser,
-    servers: () => readonly ServerAddress[],
+    lookupServers: LookupServers,
     getConnections: (server: ServerAddress) => CatalogConnections,
     warn: (message: string) => void,
     announcePoll: (database: string, digest: string) => void,
@@ -109,7 +110,7 @@ export class DatabaseRegistry {
     this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
-    this.#getServers = servers;
+    this.#lookupServers = lookupServers;
     this.#getConnections = getConnections;
     this.#overrides = toFunctionOverrides(options);
     this.#functionOptions = describeFunctionOptions(options);
@@ -169,7 +170,7 @@ export class DatabaseRegistry {
   #addDatabase(name: string, lastClient: ClientIdentity): Database {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
     const poller = new CatalogPoller({
-      servers: this.#getServers,
+      servers: this.#lookupServers,
       extensionFunctions: () => this.#options.extensionFunctions,
       open: address =>
         this.#getConnections(address).open(
@@ -177,7 +178,7 @@ export class DatabaseRegistry {
           this.#options.queueTimeoutMs,
         ),
       mayPoll: (isConnected, statementsPerSecond) => {
-        const [server] = this.#getServers();
+        const [server] = this.#lookupServers.addresses;
         return server === undefined || this.#getConnections(server).mayPoll(isConnected, statementsPerSecond);
       },
       idleMs: () => this.#options.serverIdleMs,

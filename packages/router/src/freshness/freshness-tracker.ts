@@ -6,8 +6,9 @@
 // is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
 // position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much
 // like raft's read index. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails,
-// as configured. Without a primary the read waits: the last floor lacks the commits by other routes since its probe,
-// and a primary that no longer answers new connections may still commit on its open ones.
+// as configured. While the primary does not answer, a quorum of replicas answers the probes (outage-tracker.ts). An
+// earlier floor cannot stand in: it lacks the commits by other routes since its probe, and a primary that no longer
+// answers this router may still commit for other clients.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
@@ -22,6 +23,7 @@ import {
   isBarrierPending,
   isReplicaUsable,
   isStalling,
+  LONG_OUTAGE_MS,
   narrowView,
   nextProbeId,
   type ReadBarrier,
@@ -84,6 +86,11 @@ export class FreshnessTracker {
     this.#commitCounter.increment();
     recordCommit(this.#positions.consistencyState, session);
     this.#positions.scheduleProbeAfterCommit();
+  }
+
+  /** Must be called before a client learns of a commit that may have waited for no standby. */
+  recordUnreplicatedCommit(): void {
+    this.#commitCounter.recordUnreplicated();
   }
 
   recordPrimaryRead(session: SessionConsistencyState): void {
@@ -162,23 +169,28 @@ export class FreshnessTracker {
    * Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs.
    */
   routeRead(options: ReadRoutingOptions, barrier: ReadBarrier, session: SessionConsistencyState): RouteDecision {
-    const { preference, level, waitedMs, batchReplicaId, nowMs } = options;
+    const { preference, level, sessionLevel, waitedMs, batchReplicaId, nowMs } = options;
     const positions = this.#positions;
     if (level.kind === 'bounded' && nowMs - positions.lag.lastSampledAtMs > level.maxLagMs / SAMPLES_PER_MAX_LAG) {
       positions.probePrimary('sample');
       positions.pollReplicas();
     }
-    const view = narrowView(this.#viewAtBarrier(barrier), options, preference, nowMs);
+    const wholeView = this.#viewAtBarrier(barrier);
+    const view = narrowView(wholeView, options, preference, nowMs);
     const primaryDelayMs = this.getPrimaryDelayMs(nowMs);
     const request: RouteRequest = {
       destination: 'replica',
       preference,
       level,
+      sessionLevel,
       waitedMs,
       primaryDelayMs,
       batchReplicaId,
     };
-    const decision = chooseServer(view, request, session, nowMs, Math.random);
+    let decision = chooseServer(view, request, session, nowMs, Math.random);
+    // Without a primary, the replicas that suit the read may never get the last commits.
+    if (decision.kind === 'hold' && view.outage?.isLong && view !== wholeView)
+      decision = chooseServer(wholeView, request, session, nowMs, Math.random);
     const chosen = decision.kind === 'replica' ? decision.replica : decision.kind === 'primary' ? view.primary : null;
     if (chosen !== null) recordChoice(chosen, nowMs);
     if (decision.kind === 'wait-probe') positions.requestProbeAndPolls(decision.probeId);
@@ -205,7 +217,7 @@ export class FreshnessTracker {
    * probe would be slower still, and the primary would soon have all reads. So only failing probes get a short wait.
    */
   #extendForProbe(timeoutMs: number): number {
-    const isWorking = this.#positions.primaryProber?.isFailing === false;
+    const isWorking = this.#positions.primaryProber?.isFailing === false && !this.#positions.view.outage?.hasQuorum;
     return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
   }
 
@@ -254,31 +266,43 @@ export class FreshnessTracker {
 
   /**
    * Resolves to true once replica `id` has replayed up to the barrier's floor, or to false after `freshWaitMs`.
-   * Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this
-   * is a standby cluster, or the tracker has stopped.
+   * Resolves to true immediately if no floor can be learned: see {@link lacksFloor}.
    */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
-    const deadlineAtMs = performance.now() + this.#positions.view.policy.freshWaitMs + this.#getPollDelayMs();
-    for (;;) {
-      const { topology } = this.#positions.view;
-      if (
-        this.#positions.isStopped ||
-        topology.primary.kind === 'absent' ||
-        topology.isStale ||
-        getStandbyClusterSource(topology) !== null
-      )
-        return true;
-      this.#viewAtBarrier(barrier);
-      const state = this.#positions.serverStates.get(id);
-      if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
-        return true;
-      const leftMs = deadlineAtMs - performance.now();
+    const startedAtMs = performance.now() + this.#getPollDelayMs();
+    while (!this.lacksFloor && !this.hasReplayed(id, barrier)) {
+      const { outage, policy } = this.#positions.view;
+      const leftMs = startedAtMs + (outage ? LONG_OUTAGE_MS : policy.freshWaitMs) - performance.now();
       if (leftMs <= 0) return false;
-      if (barrier.floor === null) {
-        this.#positions.requestProbeAndPolls(barrier.probeId);
-        await this.#positions.waiters.waitForProbe(barrier.probeId, leftMs);
-      } else await this.#positions.waitForReplay(barrier.floor.lsn, leftMs);
+      await this.waitForProgress(barrier, leftMs);
     }
+    return true;
+  }
+
+  /**
+   * True if neither the primary nor a quorum can be expected to give a floor. That includes a stale topology, a standby
+   * cluster, and a tracker that has stopped.
+   */
+  get lacksFloor(): boolean {
+    const { view, outages, isStopped } = this.#positions;
+    const { topology, outage } = view;
+    if (isStopped || topology.isStale || getStandbyClusterSource(topology) !== null) return true;
+    return outages.obstacle !== null && (topology.primary.kind === 'absent' || outage?.isLong === true);
+  }
+
+  /** True if the barrier's floor is known, and the replica has been seen to reach it. */
+  hasReplayed(id: MemberId, barrier: ReadBarrier): boolean {
+    const { topology } = this.#viewAtBarrier(barrier);
+    const state = this.#positions.serverStates.get(id);
+    return barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology);
+  }
+
+  /** Resolves when {@link hasReplayed} may have changed for some replica, or after `timeoutMs`. */
+  waitForProgress(barrier: ReadBarrier, timeoutMs: number): Promise<void> {
+    this.#viewAtBarrier(barrier);
+    if (barrier.floor !== null) return this.#positions.waitForReplay(barrier.floor.lsn, timeoutMs);
+    this.#positions.requestProbeAndPolls(barrier.probeId);
+    return this.#positions.waiters.waitForProbe(barrier.probeId, timeoutMs);
   }
 
   /**
@@ -288,6 +312,10 @@ export class FreshnessTracker {
   #viewAtBarrier(barrier: ReadBarrier): RouterView {
     const { probeId, floor } = this.#positions.consistencyState;
     barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
+    // A later quorum read covers the same commits, without the WAL that the primary has not sent.
+    const { outage, topology } = this.#positions.view;
+    if (outage?.hasQuorum && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
+      barrier.floor = floor;
     if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#positions.view;
     return withReadBarrier(this.#positions.view, barrier);
   }
@@ -295,7 +323,7 @@ export class FreshnessTracker {
   /** Resolves when the barrier's probe has completed or failed, or when the wait for it has timed out. */
   waitForBarrier({ probeId }: ReadBarrier): Promise<void> {
     if (this.#positions.isStopped) return Promise.resolve();
-    this.#positions.primaryProber?.requestProbe(probeId);
+    this.#positions.requestProbe(probeId);
     const timeoutMs = this.#extendForProbe(this.#positions.view.policy.freshWaitMs);
     return this.#positions.waiters.waitForProbe(probeId, timeoutMs);
   }

@@ -15,6 +15,7 @@ import { ROUTING_SETTING_NAMES } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE, StatementRefused } from '../backend/errors.ts';
 import { PreparedInternalQuery } from '../backend/internal-query.ts';
+import { isLoginRefusedForGood } from '../backend/login.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
@@ -103,6 +104,8 @@ export class WalPositionMonitor {
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   /** The failed logins since the last successful one: the time of the first, and the time and error of the last. */
   #failures: { readonly sinceMs: number; readonly atMs: number; readonly reason: string } | null = null;
+  /** True if the server has refused the last login, for a reason other than starting or stopping. */
+  isRefused = false;
   #ended = false;
   #lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
   /** Number of queries that the server has not answered yet. */
@@ -298,12 +301,14 @@ export class WalPositionMonitor {
       });
       this.#connectionCount += 1;
       this.#failures = null;
+      this.isRefused = false;
       if (this.#ended) connection.end();
       else this.#connection = connection;
       return connection;
     } catch (error) {
       const atMs = (this.#lastCloseOrFailureAtMs = performance.now());
       this.#failures = { sinceMs: this.#failures?.sinceMs ?? atMs, atMs, reason: (error as Error).message };
+      this.isRefused = isLoginRefusedForGood(error);
       throw error;
     }
   }

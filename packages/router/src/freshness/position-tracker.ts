@@ -11,6 +11,7 @@ import {
   currentTimeline,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
+  getStandbyClusterSource,
   hasReachedLsnFloor,
   hasUnprobedCommit,
   isProbeAnswered,
@@ -20,9 +21,12 @@ import {
   type LsnFloor,
   maxClockLagMs,
   nextProbeId,
+  type OutageReads,
   type PrimaryPositions,
   type ProbeCounters,
   type ProbeResult,
+  pickMostAdvancedReplica,
+  type QuorumReadResult,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
@@ -31,6 +35,7 @@ import {
   reconcileReplicaStates,
   recordPrimaryPosition,
   recordProbeResult,
+  recordQuorumFloor,
   replayRateIntervalMs,
   type Topology,
 } from '@understudy/core/routing';
@@ -38,11 +43,13 @@ import type { RouterOptions } from '../options.ts';
 import type { ConfiguredSettings } from '../pool/login-defaults.ts';
 import type { AsynchronousCommit } from '../requests/pending-commit.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
+import { OutageTracker, type OutageTrackerOwner } from './outage-tracker.ts';
 import type { ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
 import { provesCommit, type ReplayEvidence } from './replay-evidence.ts';
 import { ReplicaPoller, type ReplicaPollerOwner, type ReplicaRun } from './replica-poll.ts';
+import type { SharedCommitCounter } from './shared-commit-counter.ts';
 import { SharedProbes } from './shared-probes.ts';
 
 /**
@@ -56,19 +63,34 @@ const MAX_PROBED_COMMITS_PER_READ = 50;
 const KEPT_PROBE_RESULTS = 256;
 /** A reload can raise `maxClients` this far. */
 const MIN_WAITER_CAPACITY = 100_000;
+/** A quorum read yields no snapshot. No replica's xmin reaches this value, so only a position proves it fresh. */
+const UNKNOWN_XMAX = 2n ** 64n;
+
+const STORE_LOST = Promise.resolve({ obstacle: 'the store does not answer' });
+
+/** What a {@link PositionTracker} needs beside its own connections. */
+export interface PositionSources {
+  readonly sharedProbes: SharedProbes | null;
+  readonly commitCounter: SharedCommitCounter;
+  /** See `TopologySource.readQuorum`. */
+  readonly readQuorum: () => Promise<QuorumReadResult>;
+}
 
 /**
  * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
  * probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token.
  * Other probes only measure replica lag. Other files hold the tracker as `Readonly`.
  */
-export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
+export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, OutageTrackerOwner {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
   readonly consistencyState: RouterConsistencyState = createRouterConsistencyState();
   readonly probes: ProbeCounters = this.consistencyState.probes;
   readonly waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
+  readonly outages: Readonly<OutageTracker>;
+  /** Each is called after a change of `view.outage` that no change of the topology accompanies. */
+  readonly outageListeners: Set<() => void> = new Set();
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
   /** The inputs of `chooseServer`, with the latest floor. */
@@ -103,13 +125,23 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** The latest primary's system identifier, in decimal, or null before the first. A major upgrade changes it. */
   systemIdentifier: string | null = null;
 
-  constructor(options: RouterOptions, topology: Topology, sharedProbes: SharedProbes | null) {
+  constructor(
+    options: RouterOptions,
+    topology: Topology,
+    { sharedProbes, commitCounter, readQuorum }: PositionSources,
+  ) {
     this.sharedProbes = sharedProbes;
+    this.outages = new OutageTracker(
+      this,
+      () => (this.view.topology.isStale ? STORE_LOST : readQuorum()),
+      commitCounter,
+    );
     this.#options = options;
     this.#policy = toReadPolicy(options);
     this.waiters = new ReadWaiters(Math.max(options.maxClients, MIN_WAITER_CAPACITY));
+    this.#syncProber(topology);
     this.view = this.#buildView(topology, 'warm');
-    this.#syncProberAndPollers(topology);
+    this.#syncPollers(topology);
   }
 
   /** Returns the current run of a replica, or null if the member is not a replica. */
@@ -128,6 +160,22 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
       each?.monitor.lastingFailure == null ? [] : [[each.monitor.server.id, each.monitor.lastingFailure]],
     );
     return entries.length === 0 ? undefined : Object.fromEntries(entries);
+  }
+
+  /** See `RouterTraffic.outageReads`. */
+  get outageReads(): OutageReads | undefined {
+    const { outage, policy } = this.view;
+    if (outage === null) return undefined;
+    if (outage.hasQuorum && this.#hasFreshReplica) return { state: 'fresh' };
+    const reason = this.outages.obstacle ?? 'no replica has replayed the last commits yet';
+    const hasReplica = pickMostAdvancedReplica(this.view, performance.now()) !== null;
+    const isStale = outage.isLong && !outage.hasQuorum && policy.withoutPrimary === 'stale' && hasReplica;
+    return { state: isStale ? 'stale' : 'waiting', reason };
+  }
+
+  get #hasFreshReplica(): boolean {
+    const best = pickMostAdvancedReplica(this.view, performance.now());
+    return best !== null && hasReachedLsnFloor(best.position, this.consistencyState.floor, this.view.topology);
   }
 
   /** Returns null until the probe is answered, and for the ID 0. */
@@ -185,6 +233,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#stopSlowPolls?.();
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
     this.primaryProber?.end();
+    this.outages.setPrimaryAway(false);
     for (const poller of this.#pollers.values()) poller.end();
     this.waiters.wakeAll();
   }
@@ -198,8 +247,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
       const isOtherServer = servers.some(each => each.id === id && each.identity?.run !== server.identity?.run);
       if (isOtherServer || term < this.view.topology.term - 1) this.#replayedProbes.delete(id);
     }
+    this.#syncProber(topology);
     this.view = this.#buildView(topology, 'slow');
-    this.#syncProberAndPollers(topology);
+    this.#syncPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
     this.pollReplicas();
     this.waiters.wakeAll();
@@ -213,12 +263,16 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   #buildView(topology: Topology, newReplicaStart: 'warm' | 'slow'): RouterView {
     const now = performance.now();
+    const takesWork = topology.primary.kind === 'open' || topology.primary.kind === 'draining';
+    const isAway = takesWork ? this.primaryProber!.isAway : getStandbyClusterSource(topology) === null;
+    this.outages.setPrimaryAway(isAway && !this.isStopped);
     const replicas = reconcileReplicaStates(topology, [...this.serverStates.values()], now, newReplicaStart);
     this.#primaryAsReadCandidate = this.#getPrimaryCandidate(topology, now);
     const primary = this.#primaryAsReadCandidate;
     this.serverStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
     return buildRouterView({
       topology,
+      outage: this.outages.outage,
       replicas,
       primary,
       consistencyState: this.consistencyState,
@@ -240,13 +294,16 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return isSamePrimary ? previous : createReadCandidateForPrimary(primary.server, { ...topology, primary }, nowMs);
   }
 
-  #syncProberAndPollers(topology: Topology): void {
+  #syncProber(topology: Topology): void {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
     const prober = this.primaryProber;
     if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
       prober?.end();
       this.primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }
+  }
+
+  #syncPollers(topology: Topology): void {
     for (const [id, poller] of this.#pollers) {
       if (topology.replicas.some(replica => replica.id === id) && this.serverStates.get(id) === poller.state) continue;
       poller.end();
@@ -290,12 +347,18 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     }, POST_COMMIT_PROBE_MS);
   }
 
+  /** Ensures that probe `probeId`, or a later one, is sent. During an outage, the first answer counts. */
+  requestProbe(probeId: number): void {
+    this.outages.requestProbe(probeId);
+    if (this.view.topology.primary.kind !== 'unconfirmed') this.primaryProber?.requestProbe(probeId);
+  }
+
   /**
    * Requests a probe for a read that waits for it. The replicas are polled too, once for each probe, unless
    * one of them is known to have every commit that the router knows of.
    */
   requestProbeAndPolls(probeId: number): void {
-    this.primaryProber?.requestProbe(probeId);
+    this.requestProbe(probeId);
     if (probeId <= this.#lastProbeIdWithPolls) return;
     if (!hasUnprobedCommit(this.consistencyState) && !this.#areAllBehind(this.consistencyState.floor.lsn)) return;
     this.#lastProbeIdWithPolls = probeId;
@@ -330,8 +393,37 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
-    const firstId = Math.max(this.probes.lastAnsweredId, probeId - KEPT_PROBE_RESULTS) + 1;
+    const { lastAnsweredId } = this.probes;
     recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
+    this.#publishProbeResult(lastAnsweredId, probeId, positions);
+  }
+
+  onQuorumFloor(probeId: number, floor: LsnFloor, startedAtMs: number): void {
+    const { lastAnsweredId } = this.probes;
+    if (probeId <= lastAnsweredId) return;
+    const hasFallen = floor.lsn < this.consistencyState.floor.lsn;
+    recordQuorumFloor(this.consistencyState, probeId, floor);
+    this.lag.recordPrimaryLsn(floor.lsn, startedAtMs);
+    this.#publishProbeResult(lastAnsweredId, probeId, { endOfWal: floor, commitBound: floor, xmax: UNKNOWN_XMAX });
+    if (hasFallen) this.waiters.wakeAll();
+    if (this.#hasFreshReplica) this.outages.onFreshReplica();
+    else this.pollReplicas();
+  }
+
+  onPrimaryAwayChange(): void {
+    this.onOutageChange();
+    this.outages.requestProbe();
+  }
+
+  onOutageChange(): void {
+    this.view = this.#buildView(this.view.topology, 'slow');
+    this.waiters.wakeAll();
+    for (const listener of this.outageListeners) listener();
+  }
+
+  /** Stores the result for the probes after `previousId`, and wakes the reads that wait for them. */
+  #publishProbeResult(previousId: number, probeId: number, positions: PrimaryPositions): void {
+    const firstId = Math.max(previousId, probeId - KEPT_PROBE_RESULTS) + 1;
     const result = { floor: this.consistencyState.floor, positions };
     for (let id = firstId; id <= probeId; id++) this.#probeResults[id % KEPT_PROBE_RESULTS] = result;
     this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId)?.floor ?? null;
@@ -364,6 +456,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#recordReplayedProbe(state);
     const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
     state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
+    if (this.view.outage?.hasQuorum && this.#hasFreshReplica) this.outages.onFreshReplica();
     // The answer also lets this replica's sessions read on one that is further ahead.
     for (const { state: each } of this.#pollers.values())
       if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))
@@ -377,7 +470,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   probePrimary(purpose: PrimaryProbePurpose): void {
-    if (!this.isStopped) void this.primaryProber?.probe(purpose);
+    if (this.isStopped) return;
+    void this.primaryProber?.probe(purpose);
+    if (this.view.outage !== null) this.outages.requestProbe();
   }
 
   /** With `unlessAtLsn`, leaves out the replicas that are known to have that position. */
@@ -399,12 +494,13 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 }
 
 function toReadPolicy(options: RouterOptions): ReadPolicy {
-  const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
+  const { freshWaitMs, onStale, withoutPrimary, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
   const balance = { ...DEFAULT_READ_POLICY.balance, maxLagMs: replicaMaxLagMs, maxLagBytes: replicaMaxLagBytes };
   return {
     balance,
     freshWaitMs,
     onStale,
+    withoutPrimary,
     readsOnPrimary,
     zone,
     roleReplicas: new Map(Object.entries(options.roleReplicas)),

@@ -17,8 +17,10 @@ import {
   recordProbeSent,
 } from '@understudy/core/routing';
 import { atEndOfTurn } from '../backend/end-of-turn.ts';
+import { StatementRefused } from '../backend/errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
+import type { OutageTracker } from './outage-tracker.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { ReadWaiters } from './read-waiters.ts';
 import { SharedProbes } from './shared-probes.ts';
@@ -32,6 +34,8 @@ const OTHER_WORKER_DELAY_MS = 5;
 const MAX_PROBES_IN_FLIGHT = 128;
 /** After a probe has found a commit, more are expected for this many probes. */
 const PROBES_UNTIL_QUIET = 8;
+/** The primary counts as away when it has answered no probe for this long, beyond two round trips. */
+const MAX_SILENCE_MS = 75;
 
 /**
  * Why the primary is probed.
@@ -49,11 +53,14 @@ export interface PrimaryProberOwner {
   readonly consistencyState: RouterConsistencyState;
   readonly waiters: Pick<ReadWaiters, 'wakeAll'>;
   readonly lag: LagTracker;
+  readonly outages: Pick<OutageTracker, 'unreplicatedCount' | 'onPrimaryPosition'>;
   readonly sharedProbes: SharedProbes | null;
   /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
   readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
   onProbeResult(probeId: number, positions: PrimaryPositions): void;
+  /** Called when `PrimaryProber.isAway` has changed. */
+  onPrimaryAwayChange(): void;
   onConfiguredSettings(settings: ConfiguredSettings): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
@@ -70,6 +77,11 @@ export class PrimaryProber {
   readonly clock: Readonly<ClockOffsetEstimator>;
   /** True if the last probe has failed. */
   isFailing = false;
+  /** True while the server is silent, stopping or cannot be reached. One that refuses the probes is not away. */
+  isAway = false;
+  /** When the server last answered, or got a probe while it had none. */
+  #silentSinceMs = 0;
+  #isSilenceCheckDue = false;
   readonly #owner: PrimaryProberOwner;
   /** Identifies the server and the term to other workers. */
   readonly #key: bigint;
@@ -126,11 +138,21 @@ export class PrimaryProber {
   async #run(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
     this.#needsAnotherProbe &&= purpose !== 'floor';
-    this.#inFlightCount += 1;
-    const succeeded = await this.#sendProbe(purpose).catch(() => false);
+    if (this.#inFlightCount++ === 0) this.#silentSinceMs = performance.now();
+    if (!this.#isSilenceCheckDue) this.#checkSilence();
+    const { outages } = this.#owner;
+    const { unreplicatedCount } = outages;
+    let isAway = false;
+    const positions = await this.#sendProbe(purpose).catch((error: unknown) => {
+      isAway = !(error instanceof StatementRefused || this.monitor.isRefused || this.server.refusesPositions);
+      return null;
+    });
     this.#inFlightCount -= 1;
+    if (this.#inFlightCount > 0) this.#silentSinceMs = performance.now();
+    if (positions !== null) outages.onPrimaryPosition(unreplicatedCount, positions.commitBound);
     const wasFailing = this.isFailing;
-    this.isFailing = !succeeded;
+    this.isFailing = positions === null;
+    if (isAway !== this.isAway) this.#setAway(isAway);
     if (this.isFailing) {
       // Do not retry. Each waiting read has its own timeout and requests another probe.
       this.#needsAnotherProbe = false;
@@ -139,13 +161,28 @@ export class PrimaryProber {
     } else if (this.#needsAnotherProbe) this.requestProbe(this.#lastSentId + 1);
   }
 
+  /** One timer serves all probes. After a pause of this process, the answers in the sockets are read first. */
+  readonly #checkSilence = (): void => {
+    this.#isSilenceCheckDue = false;
+    if (this.#inFlightCount === 0 || this.isAway) return;
+    const leftMs = this.#silentSinceMs + MAX_SILENCE_MS + 2 * this.clock.roundTripMs - performance.now();
+    if (leftMs <= 0) return this.#setAway(true);
+    this.#isSilenceCheckDue = true;
+    setTimeout(setImmediate, leftMs, this.#checkSilence).unref();
+  };
+
+  #setAway(isAway: boolean): void {
+    this.isAway = isAway;
+    if (!this.#ended) this.#owner.onPrimaryAwayChange();
+  }
+
   readonly #runScheduledProbe = (): void => {
     this.#isProbeScheduled = false;
     void this.probe('floor');
   };
 
   /** Takes the result of another worker's probe, or returns the shared number of a probe that this one must send. */
-  async #awaitTurn(probeId: number, shared: SharedProbes): Promise<bigint | 'answered'> {
+  async #awaitTurn(probeId: number, shared: SharedProbes): Promise<bigint | PrimaryPositions> {
     if (this.#isSampleDue || this.monitor.isClockSampleDue()) return shared.begin();
     const { consistencyState } = this.#owner;
     const answerMs = this.clock.roundTripMs + OTHER_WORKER_DELAY_MS;
@@ -157,7 +194,7 @@ export class PrimaryProber {
     if (this.#ended) return shared.begin();
     this.#countProbe(result.commitBound.lsn > consistencyState.floor.lsn);
     this.#owner.onProbeResult(probeId, result);
-    return 'answered';
+    return result;
   }
 
   #countProbe(hasFoundCommit: boolean): void {
@@ -170,26 +207,27 @@ export class PrimaryProber {
   }
 
   /**
-   * Queries the primary's position. Returns false if the prober has ended in the meantime.
+   * Queries the primary's position. Returns null if the prober has ended in the meantime.
    *
    * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any
    * replica yet, and a higher floor would make reads wait needlessly for those records.
    */
-  async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
+  async #sendProbe(purpose: PrimaryProbePurpose): Promise<PrimaryPositions | null> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.consistencyState.probes) : null;
     this.#lastSentId = probeId ?? this.#lastSentId;
     const turn =
       probeId === null || this.#owner.sharedProbes === null
         ? null
         : await this.#awaitTurn(probeId, this.#owner.sharedProbes);
-    if (turn === 'answered' || this.#ended) return !this.#ended;
+    if (this.#ended) return null;
+    if (turn !== null && typeof turn !== 'bigint') return turn;
     // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's
     // position was at that time.
     const sentAtMs = performance.now();
     this.#isSampleDue = false;
     const observation = await this.monitor.probePrimary();
     // Discard the response if the prober has ended, because it may come from a former primary or from before a restart.
-    if (this.#ended) return false;
+    if (this.#ended) return null;
     if (this.monitor.configuredSettings !== null) this.#owner.onConfiguredSettings(this.monitor.configuredSettings);
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
     const previous = this.lastObservation;
@@ -204,6 +242,6 @@ export class PrimaryProber {
       if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);
       this.#hasFetchedSystemIdentifier = true;
     }
-    return true;
+    return positions;
   }
 }

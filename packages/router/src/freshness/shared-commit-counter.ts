@@ -17,7 +17,7 @@ export class SharedCommitCounter {
 
   /** Allocates the shared memory. Call this once and pass the result to every worker. */
   static allocateMemory(): SharedArrayBuffer {
-    return new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT);
+    return new SharedArrayBuffer(2 * Int32Array.BYTES_PER_ELEMENT);
   }
 
   /** Must be called before this worker acknowledges a commit. */
@@ -26,6 +26,16 @@ export class SharedCommitCounter {
     // If other workers have incremented the counter since this worker last looked, leave `#lastSeen` unchanged, so that
     // `checkForOtherWorkerCommits` detects their commits.
     if (previous === this.#lastSeen) this.#lastSeen = (previous + 1) | 0;
+  }
+
+  /** Must be called before this worker acknowledges a commit that no standby may have. */
+  recordUnreplicated(): void {
+    Atomics.add(this.#count, 1, 1);
+  }
+
+  /** The number of calls of {@link recordUnreplicated} in all workers. */
+  get unreplicatedCount(): number {
+    return Atomics.load(this.#count, 1);
   }
 
   /** True if another worker has committed since the last call. */

@@ -79,8 +79,11 @@ export class EarlyBegin {
     const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
     reads.isNeeded ||= precedesTime;
     if (!precedesTime && (reads.hasTried || statement.leadingRunCount > NEW_READ_RUNS)) return null;
-    return Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]).then(() => {
-      if (precedesTime && this.#components.backends.reserved === null)
+    const { context, backends } = this.#components;
+    const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
+    const primary = backends.getPrimaryPool()?.key.server;
+    return (primary ? context.lookupServers.unlessAvoided(primary, begun).catch(() => undefined) : begun).then(() => {
+      if (precedesTime && backends.reserved === null)
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('transaction-time') });
     });
   }
@@ -129,9 +132,10 @@ export class EarlyBegin {
 
   /** Never rejects. A session that keeps a connection of its own could not use a second one. */
   async #begin(reads: LeadingReads): Promise<void> {
-    const { state, backends, catalog } = this.#components;
+    const { context, state, backends, catalog } = this.#components;
     const pool = backends.getPrimaryPool();
     if (reads.hasTried || !pool?.canSpareForOptionalWork || backends.primary !== null) return;
+    if (context.positions.view.outage?.avoidsPrimary) return;
     reads.hasTried = true;
     const session = { ...describeSessionForCheckout(state, backends), hasBackendTransaction: false };
     const decide = (each: BackendConnection) => decideCheckout(each, session, ANY_WRITE, catalog.lookup.snapshot);

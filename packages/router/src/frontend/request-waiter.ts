@@ -17,6 +17,9 @@ import type { SessionComponents } from './session-components.ts';
 
 type Components = SessionComponents<'context' | 'queue' | 'inFlight' | 'responder'>;
 
+/** During an outage, a held read that a replica may be able to serve is routed again at this interval. */
+export const OUTAGE_RETRY_MS = 50;
+
 /** Tracks what the request at the head of a session's queue is waiting for. */
 export class RequestWaiter {
   readonly #components: Components;

@@ -34,6 +34,7 @@ export class SessionBackends {
   /** The connection on which `EarlyBegin` has begun the transaction, until a request needs the primary. */
   reserved: BackendConnection | null = null;
   #pendingCheckout: PendingCheckout | null = null;
+  #pendingRole: ServerRole = 'primary';
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   hasEnded = false;
@@ -109,6 +110,7 @@ export class SessionBackends {
       this.#roleNeedingNewConnection === role ? { ...criteria, accepts: () => false } : criteria,
     );
     this.#pendingCheckout = checkout;
+    this.#pendingRole = role;
     try {
       const connection = await checkout.connection;
       if (!this.hasEnded && !connection.isLost) return this.attach(connection);
@@ -129,6 +131,10 @@ export class SessionBackends {
 
   get isQueued(): boolean {
     return this.#pendingCheckout !== null;
+  }
+
+  get isQueuedForPrimary(): boolean {
+    return this.isQueued && this.#pendingRole === 'primary';
   }
 
   /** Cancels the wait for a connection. */

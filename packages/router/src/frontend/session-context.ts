@@ -6,6 +6,7 @@ import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';
 import type { CommitVisibility } from '../freshness/commit-visibility.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
+import type { LookupServers } from '../freshness/lookup-servers.ts';
 import type { PositionTracker } from '../freshness/position-tracker.ts';
 import type { ReadCosts } from '../freshness/read-costs.ts';
 import type { SessionFloors } from '../freshness/session-floors.ts';
@@ -78,6 +79,7 @@ export interface SessionContext {
   readonly timer: BackgroundTimer;
   readonly positions: Readonly<PositionTracker>;
   readonly freshness: FreshnessTracker;
+  readonly lookupServers: LookupServers;
   readonly speculativeReads: SpeculativeReads;
   readonly readCosts: ReadCosts;
   readonly sessionFloors: SessionFloors;

@@ -4,7 +4,7 @@
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../backend/apply-settings.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { LoginRefused } from '../backend/login.ts';
+import { isLoginRefusedForGood, LoginRefused } from '../backend/login.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { noServerAvailableError, RouterFailure, tooManyWaitingForPrimaryError } from '../errors.ts';
@@ -13,16 +13,13 @@ import type { SessionContext } from './session-context.ts';
 
 /** Delay before reconnecting to a server that refused a connection, unless the topology changes sooner. */
 export const RECONNECT_DELAY_MS = 100;
-/** SQLSTATEs of a server that is starting or stopping. A retry may succeed. */
-const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
 /**
  * Returns true for an error that waiting will not fix, such as a wrong password, a missing database or an unknown
  * setting.
  */
 export function isPermanentLoginError(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
-  if (error instanceof LoginRefused) return !TRANSIENT_LOGIN_ERRORS.has(error.fields.code);
-  return error instanceof StatementRefused || error instanceof RouterFailure;
+  return isLoginRefusedForGood(error) || error instanceof StatementRefused || error instanceof RouterFailure;
 }
 
 /** Returns the FATAL error for a session that could not start. */
@@ -65,11 +62,17 @@ async function fetchInitialParameterStatus(
     const { topology } = context.topologyTracker;
     let failure: Error | null = null;
     const primary =
-      topology.primary.kind === 'open' ? [{ server: topology.primary.server, role: 'primary' as const }] : [];
+      topology.primary.kind === 'open' && !context.positions.view.outage?.avoidsPrimary
+        ? [{ server: topology.primary.server, role: 'primary' as const }]
+        : [];
     for (const { server, role } of [
       ...primary,
       ...topology.replicas.map(replica => ({ server: replica, role: 'replica' as const })),
     ]) {
+      const stopWatching = context.lookupServers.onAvoided(server, cause => {
+        backends.cancelCheckout();
+        backends.primary?.destroy(cause);
+      });
       try {
         const connection =
           backends.tryAcquire(server, role, topology.term, { settings }) ??
@@ -89,6 +92,8 @@ async function fetchInitialParameterStatus(
       } catch (error) {
         if (isPermanentLoginError(error)) throw error;
         failure ??= error as Error;
+      } finally {
+        stopWatching();
       }
     }
     const remainingMs = deadline - performance.now();

@@ -90,6 +90,9 @@ export const buildLoginProfileQuery = (firstColumns = 'true', roles = 'pg_catalo
        WHERE datname OPERATOR(pg_catalog.=) $2::pg_catalog.name) AS d ON true
    WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name`;
 
+/** Returns the part of the signature that is the same in all databases: the role's OID, SUPERUSER and LOGIN. */
+export const getRoleAttributes = ({ signature }: LoginProfile): string => signature.split(' ', 3).join(' ');
+
 /** A row of pg_db_role_setting. An OID of '0' stands for all. Other entries may be secret, or in another encoding. */
 type StoredSettings = readonly [roleOid: string, databaseOid: string, hash: string, entries: readonly string[]];
 

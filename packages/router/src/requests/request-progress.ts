@@ -21,6 +21,8 @@ const SAME_FAILURE_WINDOW_MS = 1000;
 export type AttemptOutcome =
   /** A replica cannot serve the request. */
   | { readonly kind: 'needs-primary'; readonly reason: RouteReason }
+  /** The read has left the primary, which does not answer. */
+  | { readonly kind: 'primary-away' }
   /** The request has failed, possibly because of a cached Parse result or of what other clients left on the backend. */
   | { readonly kind: 'failed' }
   /** The connection was lost at `atMs` (monotonic clock). */
@@ -91,6 +93,8 @@ class Progress {
   /** Why the request must go to the primary. Null if a replica is still allowed. */
   primaryReason: RouteReason | null = null;
   needsDedicatedConnection = false;
+  /** True once the read has left a primary that did not answer. */
+  hasLeftPrimary = false;
   /** True after a preamble has failed. The request then gets none. */
   wasSkipped = false;
   /** The last attempt that has waited too long for its server. */
@@ -143,11 +147,16 @@ class Progress {
     this.preferredReplicaId = null;
     this.wasStale = outcome.kind === 'stale';
     this.wasSkipped ||= outcome.kind === 'skipped';
-    this.#mayHaveMissedCancel ||= outcome.kind === 'moved' || outcome.kind === 'skipped' || this.wasStale;
+    this.#mayHaveMissedCancel ||=
+      outcome.kind === 'moved' || outcome.kind === 'primary-away' || outcome.kind === 'skipped' || this.wasStale;
     switch (outcome.kind) {
       case 'needs-primary':
         this.primaryReason = outcome.reason;
         break;
+      case 'primary-away':
+        this.primaryReason = null;
+        this.hasLeftPrimary = true;
+        return;
       case 'failed':
         break;
       case 'lost': {

@@ -42,8 +42,8 @@ import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
 
-/** How long a read waits for the catalog if going to the primary instead would probably fail its transaction. */
-const SNAPSHOT_CATALOG_WAIT_MS = 2_000;
+/** How long a read waits for the catalog if the primary is away, or going there would probably fail its transaction. */
+const LONG_CATALOG_WAIT_MS = 2_000;
 
 /** Dispatches the request at the head of a session's queue. */
 export class RequestDispatcher {
@@ -137,6 +137,12 @@ export class RequestDispatcher {
     const request = this.#multiplexedReader.abandon();
     if (request !== null) responder.sendError(request, queryCanceledError(), state.markStatementFailed());
     return request !== null;
+  }
+
+  /** See `Session.leavePrimary`. */
+  leavePrimary(): void {
+    this.#multiplexedReader.leavePrimary();
+    this.#primary.leave();
   }
 
   /** Call this only when all requests have ended. */
@@ -257,6 +263,9 @@ export class RequestDispatcher {
     facts.fullPrimary = topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null;
     facts.clockWaitMs = dependsOnTime ? request.arrivedAtMs + positions.maxReplicaClockLagMs - performance.now() : 0;
     facts.maxWaitMs = options.freshWaitMs;
+    const { outage } = positions.view;
+    facts.avoidsPrimary = outage !== null && outage.avoidsPrimary;
+    facts.hasLongLackedPrimary = outage !== null && outage.isLong && topology.primary.kind === 'absent';
     facts.readsInTransactions = options.readsInTransactions;
     facts.hasReportReplica = positions.view.policy.roleReplicas.has(backends.user.identity.user);
     facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
@@ -279,8 +288,10 @@ export class RequestDispatcher {
       return null;
     }
     const names = description.unresolvedNames;
+    const avoidsPrimary = context.positions.view.outage?.avoidsPrimary === true;
     if (
       this.#schemaChanges.isInBurst &&
+      !avoidsPrimary &&
       (names.length > 0 || catalog.isStale) &&
       !this.#waitsForOwnChanges(request, description)
     ) {
@@ -292,8 +303,9 @@ export class RequestDispatcher {
     recordCatalogState(request, catalog.isStale);
     if (!isLoading || !this.#mayWaitForCatalog(request, description) || !request.progress.claimCatalogWait())
       return null;
+    if (avoidsPrimary) return catalog.waitForLoad(LONG_CATALOG_WAIT_MS);
     const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
-    const waitMs = mayLoseSnapshot ? SNAPSHOT_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
+    const waitMs = mayLoseSnapshot ? LONG_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
   }
 

@@ -47,6 +47,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
   read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeRead | null = null;
   #target: LaneTarget | null = null;
+  /** Ends the latest wait for a lane to the primary. */
+  #cancelPrimaryWait: (() => void) | null = null;
   /** The number of further requests for which the client counts as pipelining. */
   #pipeliningCountdown = 0;
 
@@ -116,6 +118,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       this.#components.context.freshness.onReadFailed(server.id, 'not-started');
       request.progress.recordAttempt({ kind: 'no-connection' });
     });
+    if (role === 'primary') this.#cancelPrimaryWait = cancel;
     return role === 'primary'
       ? this.#waiter.blockOn(work)
       : this.#waiter.blockOnReplica(request, server.id, 'checkout', work, cancel);
@@ -132,6 +135,17 @@ export class MultiplexedReader implements MultiplexedReadListener {
     read.listener = null;
     this.#components.context.freshness.onReadAbandoned(this.#components.state.lastRoute?.member ?? '');
     return read.request;
+  }
+
+  /** Has a read that is on a lane of the primary, or waits for one, routed again. */
+  leavePrimary(): void {
+    this.#cancelPrimaryWait?.();
+    this.#cancelPrimaryWait = null;
+    const { read } = this;
+    if (read?.connection.role !== 'primary') return;
+    read.listener = null;
+    this.#components.context.stats.countRetry('primary-away');
+    this.#retry(read, read.connection, { kind: 'primary-away' });
   }
 
   beforeLaneSend(connection: BackendConnection): void {

@@ -80,7 +80,18 @@ export class RequestOutcomeHandler implements InFlightObserver {
   onCommandComplete(entry: InFlightRequest): void {
     const { context, state } = this.#components;
     // Any read that the client starts in reaction must see the commit. The implicit commit at Sync comes later.
-    if (mayHaveCommitted(entry, state.transactionHasWritten)) context.freshness.recordCommit(state.consistencyState);
+    if (!mayHaveCommitted(entry, state.transactionHasWritten)) return;
+    context.freshness.recordCommit(state.consistencyState);
+    const isUnreplicated = this.#commitLevel !== 'standby' || entry.request.description?.mayChangeCommitLevel;
+    if (isUnreplicated || entry.request.progress.isCanceled) context.freshness.recordUnreplicatedCommit();
+  }
+
+  /** How far the session's commits have got when they are acknowledged. */
+  get #commitLevel(): 'off' | 'local' | 'standby' {
+    const { context, state } = this.#components;
+    const level = this.#mayHaveChangedCommitLevel ? 'off' : state.settings.commitLevel;
+    const hasStandby = context.positions.configuredSettings.values['synchronous_standby_names'];
+    return level === 'standby' && !hasStandby ? 'local' : level;
   }
 
   onNotification(): 'forwardNotification' | 'deferNotification' {
@@ -209,8 +220,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request, connection, failed, statusBefore } = entry;
     const commit = entry.commit?.idQueryTiming === 'before-first-commit' ? null : entry.commit;
     const { context, state } = this.#components;
-    const level = this.#mayHaveChangedCommitLevel ? 'off' : state.settings.commitLevel;
-    if (level === 'standby' && context.positions.configuredSettings.values['synchronous_standby_names']) return;
+    const level = this.#commitLevel;
+    // A cancel ends the wait for a standby, and client_min_messages can hide the warning about that.
+    if (level !== 'standby' || request.progress.isCanceled || entry.replacementError !== null)
+      context.freshness.recordUnreplicatedCommit();
+    if (level === 'standby') return;
     const { hasRollback, mayWrite, mayCommitInternally } = describeRequest(request);
     const hasCommittedNothing =
       commit?.xid === null ||

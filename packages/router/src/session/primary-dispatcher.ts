@@ -1,10 +1,11 @@
 // Sends a request to the primary on a dedicated connection. If there is no primary, or a switchover is draining it, the
-// request is held.
+// request is held. A read that need not run on the primary leaves it when it does not answer.
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   getStandbyClusterSource,
+  isAvoidableReason,
   type RoutableServer,
   type RouteReason,
   WAIT_REVIEW_INTERVAL_MS,
@@ -12,11 +13,12 @@ import {
 import { type SessionEffect } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { FormerServerError } from '../backend/connection-registry.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
 import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
-import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS, toStartupFailure } from '../frontend/session-startup.ts';
@@ -26,6 +28,7 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
 import type { RequestDescription } from '../requests/description/request-description.ts';
 import { pinsSessionToBackend } from '../requests/description/statements.ts';
+import type { RequestProgress } from '../requests/request-progress.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
@@ -36,8 +39,11 @@ import type { DispatchResult, RequestSender } from './request-sender.ts';
 import { StandbyFeedbackWait } from './standby-feedback.ts';
 
 type Components = SessionComponents<
-  'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots' | 'earlyBegin'
+  'context' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends' | 'responder' | 'snapshots' | 'earlyBegin'
 >;
+
+/** An outage is noticed about this long after it began, so a read has not necessarily run during that time. */
+const MAX_UNCOUNTED_RUN_MS = 300;
 
 /** Gets the session a connection to the primary, and sends requests on it. */
 export class PrimaryDispatcher {
@@ -49,6 +55,8 @@ export class PrimaryDispatcher {
   readonly #preamble: SessionPreamble;
   readonly feedback: StandbyFeedbackWait;
   #lastTransaction: PrimaryTransaction | null = null;
+  /** The progress of the last request that was dispatched here, if a replica might serve that request. */
+  #avoidable: RequestProgress | null = null;
 
   constructor(
     components: Components,
@@ -94,10 +102,64 @@ export class PrimaryDispatcher {
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
     snapshots.releaseIfUnused();
+    const { request } = plan;
+    this.#avoidable = last === undefined && mayAvoidPrimary(plan, reason) ? request.progress : null;
+    if (this.#avoidable !== null && context.positions.view.outage?.avoidsPrimary && this.#canLeaveTransaction) {
+      const isFirstTime = !request.progress.hasLeftPrimary;
+      if (state.transaction?.place.kind === 'on-primary') this.#giveUp(state.transaction.place.connection);
+      state.transaction?.leavePrimary();
+      request.progress.recordAttempt({ kind: 'primary-away' });
+      return this.#waiter.blockOn(
+        isFirstTime ? Promise.resolve() : this.#waiter.waitForTopology(request, OUTAGE_RETRY_MS),
+      );
+    }
     const { primary } = context.topologyTracker.topology;
     const server = primary.kind === 'open' ? primary.server : this.findServerForNewWork(plan.request);
     state.transaction?.recordRouteToPrimary(reason);
     return this.#admit(plan, server, last) ?? this.#checkOutAndSend(plan, reason, server, last);
+  }
+
+  /** Ends the wait of a read that need not run on the primary, if its client has seen nothing of the response. */
+  leave(): void {
+    const { context, state, queue, inFlight, backends } = this.#components;
+    const entry = inFlight.head;
+    const request = entry?.request ?? queue.head;
+    if (request?.progress !== this.#avoidable || !this.#canLeaveTransaction) return;
+    const connection = backends.primary;
+    if (entry === undefined && connection === null)
+      return void (backends.isQueuedForPrimary && backends.cancelCheckout());
+    if (connection === null || connection.isIdle || !this.#canGiveUpConnection) return;
+    if (entry === undefined) return connection.destroy(new FormerServerError('the primary does not answer'));
+    // The primary may only be busy, so a read waits as long as it has run. The primary would commit a missed write.
+    const { sinceMs } = context.positions.outages;
+    const isWorthWaiting = performance.now() - sinceMs < sinceMs - entry.sentAtMs - MAX_UNCOUNTED_RUN_MS;
+    const mayWrite = request.usedStaleCatalog || describeRequest(request).mayWrite;
+    if (entry.connection !== connection || inFlight.size > 1 || entry.responseStarted || isWorthWaiting || mayWrite)
+      return;
+    context.stats.countRetry('primary-away');
+    this.#giveUp(connection);
+    state.transaction?.leavePrimary();
+    inFlight.retryAll({ kind: 'primary-away' }, connection);
+  }
+
+  get #canLeaveTransaction(): boolean {
+    const { transaction, status, transactionMayHaveWritten } = this.#components.state;
+    if (transaction === null) return status === 'I';
+    const isUntouched = status === 'T' && transaction.canLeavePrimary && !transactionMayHaveWritten;
+    return isUntouched && (transaction.place.kind !== 'on-primary' || this.#canGiveUpConnection);
+  }
+
+  /** True if the session has no state that only its connection to the primary has. */
+  get #canGiveUpConnection(): boolean {
+    const { context, state, backends } = this.#components;
+    const isShared = backends.user.connectionSharing === 'shared' && context.options.poolMode !== 'session';
+    const { pins, settings, sequenceHold } = state;
+    return isShared && !pins.isPinned && !pins.needsAudit && !settings.needsReadBack && !sequenceHold.isExpectingRead;
+  }
+
+  #giveUp(connection: BackendConnection): void {
+    this.#components.backends.detach(connection);
+    connection.abort();
   }
 
   /**
@@ -256,6 +318,13 @@ export class PrimaryDispatcher {
       else await this.#waiter.waitForTopology(request, RECONNECT_DELAY_MS);
     }
   }
+}
+
+/** A transaction keeps the reason of its first request, so the request itself is checked too. */
+function mayAvoidPrimary({ request, description }: RequestPlan, reason: RouteReason): boolean {
+  const { isSyntacticallyRead, isSetup, isPlainEnd, setupServer } = description;
+  const isReadOrSetup = isSyntacticallyRead || isSetup || isPlainEnd || setupServer !== null;
+  return isReadOrSetup && request.complete && isAvoidableReason(reason);
 }
 
 const createsPin = (effect: SessionEffect): boolean =>

@@ -24,7 +24,7 @@ import {
   standbyClusterWriteError,
 } from '../errors.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
-import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -97,11 +97,14 @@ export class ReadDispatcher {
     const { context, state, backends, inFlight, snapshots } = this.#components;
     const last = inFlight.last;
     const { recheck, user } = backends.user.identity;
-    if (recheck && requestedLevel.kind === 'strong') return this.#waiter.blockOnCancellable(request, recheck());
+    const { outage } = context.positions.view;
+    if (recheck && requestedLevel.kind === 'strong' && outage === null)
+      return this.#waiter.blockOnCancellable(request, recheck());
 
     // A read that has waited is dispatched again, and must keep its turn on a replica.
     const isFirstDispatch = last === undefined && request.progress.readWait === null;
-    const mayMove = isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto';
+    const mayMove =
+      isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto' && outage === null;
     const costReason = mayMove ? context.readCosts.takePrimaryTurn(request.texts[0]!, user) : null;
     if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
@@ -185,6 +188,8 @@ export class ReadDispatcher {
       nowMs,
       preference: state.routerSettings.route,
       level,
+      sessionLevel:
+        context.positions.view.outage && !snapshots.isHolding ? state.consistencyLevelFor(request) : undefined,
       waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
       role: backends.user.identity.user,
@@ -249,8 +254,10 @@ export class ReadDispatcher {
   #dispatchWithoutReplica(plan: RequestPlan, { kind, reason }: RouteDecision): DispatchResult {
     const { request } = plan;
     const { context, state, responder } = this.#components;
+    const hasQuorum = context.positions.view.outage?.hasQuorum === true;
     const mayUsePrimary =
-      reason === 'primary-draining' || state.isTransactionWritable || plan.description.setupServer !== null;
+      !hasQuorum &&
+      (reason === 'primary-draining' || state.isTransactionWritable || plan.description.setupServer !== null);
     const { topology } = context.topologyTracker;
     // A read that is held anyway may still find a replica afterwards.
     const hasPrimary =
@@ -263,7 +270,7 @@ export class ReadDispatcher {
       this.#coalescedReader.abandon();
       // The hold must not use up the wait for a fresh replica.
       request.progress.restartRead();
-      return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+      return this.#waiter.blockOn(this.#waiter.waitForTopology(request, hasQuorum ? OUTAGE_RETRY_MS : undefined));
     }
     responder.fail(request, this.#createRouteError(reason));
     return 'dispatched';

@@ -159,6 +159,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         const heldSinceMs = request.progress.endHold();
         if (heldSinceMs !== null) recordDuration(context.stats.holds, performance.now() - heldSinceMs);
         if (request.destination === 'replica' && state.isTransactionWritable) {
+          if (reason.code === 'may-be-stale') state.transaction?.recordStaleRead();
           const replica = context.positions.getReplicaRun(member);
           if (replica !== null)
             state.transaction?.recordReplicaRead(
@@ -433,6 +434,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#lossHandler.onPrimaryDraining();
     if (this.#components.state.pins.areUnconfirmed) this.#releaser.reviewKeptConnection();
     if (this.#components.state.awaitingCatalog?.hasDeferredAudit) this.resume();
+  }
+
+  /** Has a read that waits for the primary routed again, if it need not run there. */
+  leavePrimary(): void {
+    this.#dispatcher.leavePrimary();
   }
 
   onPrimaryStopped(kind: 'planned' | 'unplanned'): void {

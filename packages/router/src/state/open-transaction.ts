@@ -193,6 +193,22 @@ class Transaction {
     this.hasBeenOnPrimary = false;
   }
 
+  /** True if the transaction has done nothing on a primary that {@link leavePrimary} would lose. */
+  get canLeavePrimary(): boolean {
+    return this.hasOnlySetup && this.leadingPrimaryReads === null && this.place.kind !== 'lost';
+  }
+
+  /** Lets the transaction read on replicas again. The session gives up its connection to the primary. */
+  leavePrimary(): void {
+    if (this.hasBeenOnPrimary) this.restart();
+    this.primaryReason = null;
+  }
+
+  /** Records a read that may have missed acknowledged commits. */
+  recordStaleRead(): void {
+    this.reasonToRefuseWrites ??= 'it has read on a replica while there was no primary, and may have missed commits';
+  }
+
   /** Returns true if `hasOnlySetup` will still hold after a setup request of this size. */
   hasRoomForSetup(bytes: number): boolean {
     return (

@@ -1,7 +1,7 @@
 // The interfaces through which the router receives its topology and reports events.
 
 import type { AccessRule } from '@understudy/core/cluster';
-import type { ExternalClusterStatus, Topology } from '@understudy/core/routing';
+import type { ExternalClusterStatus, QuorumReadResult, Topology } from '@understudy/core/routing';
 
 /**
  * Provides the current topology: which server is the primary and which are replicas. Each change replaces the whole
@@ -19,6 +19,11 @@ export interface TopologySource {
   onUpstreamPosition?(listener: (lsn: bigint, atMs: number) => void): void;
   /** Sets the listener for members that leave the cluster for good. A topology also omits those that are only down. */
   onMemberRemoved?(listener: (member: string) => void): void;
+  /**
+   * Asks the replicas for a position past every commit that a synchronous standby had acknowledged before the call.
+   * Resolves within a second, and never rejects. Only a cluster that Understudy manages has such a quorum.
+   */
+  readQuorum?(): Promise<QuorumReadResult>;
   /** Only a cluster that Understudy manages has access rules. */
   accessRules?(): readonly AccessRule[] | null;
 }

@@ -101,14 +101,18 @@ export class TopologyTracker {
     for (const done of this.#heldRequests) done();
   }
 
+  /** Emits `released` if requests have waited, and the primary is open. */
+  endHold(): void {
+    if (this.topology.primary.kind !== 'open' || this.#heldSinceMs === null) return;
+    this.#onEvent({ kind: 'released', heldMs: performance.now() - this.#heldSinceMs });
+    this.#heldSinceMs = null;
+  }
+
   #onTopology(topology: Topology): void {
     this.topology = topology;
     this.xidBoundaries.record(topology);
     this.#emitIfPrimaryChanged(topology);
-    if (topology.primary.kind === 'open' && this.#heldSinceMs !== null) {
-      this.#onEvent({ kind: 'released', heldMs: performance.now() - this.#heldSinceMs });
-      this.#heldSinceMs = null;
-    }
+    this.endHold();
     this.#onChange(topology);
     this.wakeHeldRequests();
   }

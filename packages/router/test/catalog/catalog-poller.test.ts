@@ -1,10 +1,11 @@
 import { performance } from 'node:perf_hooks';
 import { expect, test, vi } from 'vitest';
+import { fixedLookupServers } from '../../../../test/support/lookup-servers.ts';
 import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
 
 test('waiting repeatedly on a stopped poller does not starve the event loop', async () => {
   const poller = new CatalogPoller({
-    servers: () => [],
+    servers: fixedLookupServers(() => []),
     open: () => Promise.reject(new Error('nobody')),
     mayPoll: () => true,
     idleMs: () => 60_000,
@@ -22,7 +23,7 @@ test('waiting repeatedly on a stopped poller does not starve the event loop', as
 test('reads wait longer for the first poll, but only shortly after it began', () => {
   const now = vi.spyOn(performance, 'now').mockReturnValue(1_000);
   const poller = new CatalogPoller({
-    servers: () => [{ host: 'silent', port: 1 }],
+    servers: fixedLookupServers(() => [{ host: 'silent', port: 1 }]),
     open: () => new Promise(() => undefined),
     mayPoll: () => true,
     idleMs: () => 60_000,

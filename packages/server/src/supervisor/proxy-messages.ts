@@ -8,6 +8,7 @@ import {
   type FullRouter,
   type Histogram,
   mapRouterCounters,
+  type OutageReads,
   type PoolUsage,
   type ReadExample,
   type ReadRouteStats,
@@ -67,6 +68,10 @@ const trafficSchema = objectOf<RouterTraffic>({
   stallingReplicas: z.array(text).optional(),
   exhaustedServers: z.array(text).optional(),
   unreachableServers: z.record(text, text).optional(),
+  outageReads: objectOf<OutageReads>({
+    state: z.enum(['fresh', 'stale', 'waiting']),
+    reason: text.optional(),
+  }).optional(),
   load: loadSchema.optional(),
   readRoutes: objectOf<ReadRouteStats>({
     total: counts,

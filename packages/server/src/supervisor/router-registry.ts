@@ -46,7 +46,7 @@ export const STATISTICS_BYTES_PER_SECOND = 1500;
 export function isReportDue(report: RouterReport, stored: RouterReport | null, storedAgoMs: number): boolean {
   if (stored === null) return true;
   const toState = ({ status: { outages, expiringCertificate, full, traffic }, ...rest }: RouterReport) => [
-    [rest, outages, expiringCertificate, !traffic],
+    [rest, outages, expiringCertificate, !traffic, traffic?.outageReads?.state],
     // These raise alarms. The texts of their causes may change often, and are left out.
     [traffic?.stallingReplicas, traffic?.exhaustedServers, !traffic?.unreadableCatalogs, !full],
     [traffic?.unreachableServers, traffic?.unusableReplicas].map(causes => Object.keys(causes ?? {})),

@@ -20,7 +20,11 @@ function replicaAt(walEnd: typeof BRANCH): ReplicaServerReport {
 function observe(leader: ReplicaServerReport, wal: typeof BRANCH, faults: SourceClusterReport['faults'] = []) {
   let listener!: StoreListener;
   const store = { watch: (each: StoreListener) => void (listener = each) } as unknown as Store;
-  const options = { membersDirectory: null, confirmation: null };
+  const options = {
+    membersDirectory: null,
+    confirmation: null,
+    quorumReader: { read: () => Promise.resolve({ obstacle: 'there are no servers' }), end: () => undefined },
+  };
   const router = new StoreTopologySource(store, DEFAULT_FAILOVER_CONFIG, () => 0, options);
   const samples: bigint[] = [];
   router.onUpstreamPosition(lsn => samples.push(lsn));

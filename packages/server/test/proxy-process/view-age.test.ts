@@ -44,6 +44,7 @@ function routerWith(isStillPrimary: () => Promise<boolean>): StoreTopologySource
     {
       membersDirectory: null,
       confirmation: { ttlMs: TTL_MS, isStillPrimary },
+      quorumReader: { read: () => Promise.resolve({ obstacle: 'there are no servers' }), end: () => undefined },
     },
   );
   store.listener!.onState({ revision: 1, state: establishedState });

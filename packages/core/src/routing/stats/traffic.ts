@@ -1,5 +1,6 @@
 // A router's traffic metrics, and the functions that sum them over workers and routers.
 
+import type { OutageReads } from '../outage.ts';
 import type { RouterLoad } from './capacity-limit.ts';
 import { addHistograms, type Histogram } from './histogram.ts';
 import type { ReadRouteStats } from './read-routes.ts';
@@ -122,6 +123,8 @@ export interface RouterTraffic extends Readonly<Record<RouterCounterName, number
    * none.
    */
   readonly unreachableServers?: Readonly<Record<string, string>> | undefined;
+  /** Absent while the primary answers. Of several workers or routers, the worst counts. */
+  readonly outageReads?: OutageReads | undefined;
   readonly readRoutes: ReadRouteStats;
   /** Absent for a router that does not measure it. */
   readonly load?: RouterLoad | undefined;
@@ -158,10 +161,14 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
       ...a.unreachableServers,
       ...b.unreachableServers,
     },
+    outageReads: rankOutageReads(b.outageReads) > rankOutageReads(a.outageReads) ? b.outageReads : a.outageReads,
     readRoutes: sumReadRoutes(a.readRoutes, b.readRoutes),
     load: a.load && b.load ? sumLoads(a.load, b.load) : (a.load ?? b.load),
   };
 }
+
+const rankOutageReads = (reads: OutageReads | undefined): number =>
+  reads === undefined ? 0 : { fresh: 1, waiting: 2, stale: 3 }[reads.state];
 
 const mergeNames = (a: readonly string[] | undefined, b: readonly string[] | undefined): string[] | undefined =>
   (a ?? b) && [...new Set([...(a ?? []), ...(b ?? [])])];
@@ -243,6 +250,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
     unusableReplicas: undefined,
     exhaustedServers: undefined,
     unreachableServers: undefined,
+    outageReads: undefined,
     load: undefined,
     readRoutes: readRoutes && { total: readRoutes.total, recent: {}, recentByMember: {} },
     lanes: 0,

@@ -75,6 +75,10 @@ export interface RouteContext {
   readonly readsInTransactions: 'replicas' | 'primary' | 'all';
   /** True if a replica is set aside for the session's role. */
   readonly hasReportReplica: boolean;
+  /** See `PrimaryOutage.avoidsPrimary`. */
+  readonly avoidsPrimary: boolean;
+  /** True if there has been no primary for longer than a failover takes. */
+  readonly hasLongLackedPrimary: boolean;
 }
 
 /** The context of a session that has nothing in flight and no transaction, in a healthy cluster. */
@@ -90,6 +94,8 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   maxWaitMs: 0,
   readsInTransactions: 'replicas',
   hasReportReplica: false,
+  avoidsPrimary: false,
+  hasLongLackedPrimary: false,
 };
 
 /** Returns the next step for a request. The checks are in order of precedence. */
@@ -162,7 +168,7 @@ function routeSessionSetup(
   const server = description.setupServer;
   if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
   // The next statement probably runs where the last one did. A replica would first need the primary's position.
-  if (state.hasJustUsedPrimary && getSoleCustomSettingName(request) !== null) return null;
+  if (state.hasJustUsedPrimary && !context.avoidsPrimary && getSoleCustomSettingName(request) !== null) return null;
   // If an earlier read were retried, the response to this request would be discarded, but not its effect.
   if (context.hasInFlight) return { kind: 'await' };
   if (request.usedStaleCatalog) return null;
@@ -235,7 +241,8 @@ function routeInTransaction(
 
 /**
  * Returns true if the open transaction runs on a replica as a whole. It then fails with 40001 if it must change
- * servers, which a read-only transaction never does on one server, so somebody must have asked for that.
+ * servers, which a read-only transaction never does on one server, so somebody must have asked for that. In a long
+ * outage, the only other choice for a transaction with one snapshot is to wait.
  */
 export function staysOnReplica(state: SessionState, context: RouteContext): boolean {
   if (context.clusterMode === 'standby') return true;
@@ -243,6 +250,7 @@ export function staysOnReplica(state: SessionState, context: RouteContext): bool
   const isAsked =
     context.readsInTransactions === 'all' ||
     context.hasReportReplica ||
+    (context.hasLongLackedPrimary && !state.isTransactionReadCommitted) ||
     state.routerSettings.route === 'replica' ||
     state.transaction?.hints.route === 'replica';
   return (isAsked || state.hasSnapshotOnReplica) && state.isReadOnlyForReplica('read-write');
@@ -269,7 +277,10 @@ function findReasonToExpectWrite(
   context: RouteContext,
 ): RouteReason | null {
   const isExpected = texts.length === 1 && usuallyPrecedesWrite(texts[0]!) && state.isTransactionWritable;
-  return isExpected && context.fullPrimary === null && state.routerSettings.route !== 'replica'
+  return isExpected &&
+    !context.avoidsPrimary &&
+    context.fullPrimary === null &&
+    state.routerSettings.route !== 'replica'
     ? routeReason('transaction-will-write')
     : null;
 }

@@ -17,16 +17,20 @@ import {
   type DrainDeadline,
   findComparableSourcePosition,
   findOperationRequiringDrain,
+  type QuorumReadResult,
   type RoutableServer,
   type Topology,
 } from '@understudy/core/routing';
 import { parseAccessRules } from '@understudy/postgres/config';
 import { authUnavailableError, type ProxyTopologySource } from '@understudy/router';
 import { withUnixSockets } from './local-sockets.ts';
+import type { QuorumReader } from './quorum-reader.ts';
+
+const NO_STATE_YET = 'the router has not received the state of the cluster yet';
 
 const INITIAL_TOPOLOGY: Topology = {
   term: 0,
-  primary: { kind: 'absent', reason: 'the router has not received the state of the cluster yet' },
+  primary: { kind: 'absent', reason: NO_STATE_YET },
   replicas: [],
   history: [],
 };
@@ -56,6 +60,7 @@ export interface StoreTopologyOptions {
    * unreachable.
    */
   readonly confirmation: TopologyFreshnessOptions | null;
+  readonly quorumReader: Pick<QuorumReader, 'read' | 'end'>;
 }
 
 /**
@@ -74,6 +79,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   readonly #unwatch: () => void;
   readonly #membersDirectory: string | null;
   readonly #confirmation: TopologyFreshnessOptions | null;
+  readonly #quorumReader: StoreTopologyOptions['quorumReader'];
   readonly #ageTimer: NodeJS.Timeout | null;
   /** The first view may come from a copy on disk, so it needs a confirmation too. */
   #confirmedAtMs = Number.NEGATIVE_INFINITY;
@@ -89,12 +95,13 @@ export class StoreTopologySource implements ProxyTopologySource {
     store: Store,
     config: FailoverConfig,
     now: () => number,
-    { membersDirectory, confirmation }: StoreTopologyOptions,
+    { membersDirectory, confirmation, quorumReader }: StoreTopologyOptions,
   ) {
     this.#config = config;
     this.#now = now;
     this.#membersDirectory = membersDirectory;
     this.#confirmation = confirmation;
+    this.#quorumReader = quorumReader;
     this.#ageTimer = confirmation
       ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / AGE_CHECKS_PER_TTL)
       : null;
@@ -118,10 +125,14 @@ export class StoreTopologySource implements ProxyTopologySource {
     return this.#topology;
   }
 
+  async readQuorum(): Promise<QuorumReadResult> {
+    if (this.#versionedState === null) return { obstacle: NO_STATE_YET };
+    return await this.#quorumReader.read(this.#versionedState.state, id => this.#reports.get(id));
+  }
+
   /** Returns null if the cluster has no access rules. Throws if they are unknown or unreadable. */
   accessRules(): readonly AccessRule[] | null {
-    if (this.#versionedState === null)
-      throw authUnavailableError('the router has not received the state of the cluster yet');
+    if (this.#versionedState === null) throw authUnavailableError(NO_STATE_YET);
     const text = this.#versionedState.state.access?.text ?? null;
     if (text === null) return null;
     if (this.#access?.text !== text) this.#access = { text, rules: parseAccessRules(text) };
@@ -174,6 +185,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   stop(): void {
     if (this.#ageTimer) clearInterval(this.#ageTimer);
     this.#unwatch();
+    this.#quorumReader.end();
   }
 
   #updateDrain(): void {

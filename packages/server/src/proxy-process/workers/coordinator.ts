@@ -3,7 +3,7 @@
 
 import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
-import { findCurrentTask } from '@understudy/os';
+import { findCurrentTask, shareNextRun } from '@understudy/os';
 import { PerWorkerCounter } from '@understudy/proxy';
 import type { ClientsRequest } from '@understudy/proxy/activity';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
@@ -95,6 +95,8 @@ export class WorkerCoordinator {
     this.#clientCountMemory = PerWorkerCounter.allocateMemory(workerCount);
     this.#controlChannel = openChannel(link, 'control');
     this.#store = new RemoteStore(openChannel(link, 'store'));
+    // The quorum reads of all workers then cost the store one request at a time.
+    this.#store.read = shareNextRun(this.#store.read.bind(this.#store));
     this.#controlChannel.onMessage(message => this.#onSupervisorMessage(message as MessageToProxy));
     link.onClose(() => exit(0));
   }

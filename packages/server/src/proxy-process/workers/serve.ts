@@ -17,6 +17,7 @@ import {
 import { type IpcLink, openChannel, RemoteStore } from '@understudy/store';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, StoreTopologyConfig } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
+import { QuorumReader } from '../topology/quorum-reader.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
 import { LoadSampler } from './load-sampler.ts';
 
@@ -116,6 +117,7 @@ function createStoreTopology(
   return new StoreTopologySource(store, failover, monotonicMs, {
     membersDirectory,
     confirmation: viewTtlMs === null ? null : { ttlMs: viewTtlMs, isStillPrimary },
+    quorumReader: new QuorumReader(store, () => options),
   });
 }
 

@@ -1,0 +1,124 @@
+// Gets floors from a quorum of replicas while the primary does not answer, and keeps the `PrimaryOutage` that tells the
+// routing decisions about it. `core/src/failover/election/quorum-read.ts` has the argument.
+//
+// A quorum read takes the ID of a probe, and answers that probe in the primary's place. One is in flight at a time, and
+// it serves all reads that began before it.
+
+import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  LONG_OUTAGE_MS,
+  type LsnFloor,
+  nextProbeId,
+  type PrimaryOutage,
+  type ProbeCounters,
+  type QuorumReadResult,
+  recordProbeSent,
+} from '@understudy/core/routing';
+import type { SharedCommitCounter } from './shared-commit-counter.ts';
+
+/** The store also carries the election, so quorum reads begin at most this often. */
+const MIN_QUORUM_READ_INTERVAL_MS = 5;
+
+/** Implemented by `PositionTracker`. */
+export interface OutageTrackerOwner {
+  readonly probes: ProbeCounters;
+  /** `startedAtMs` is on the monotonic clock. */
+  onQuorumFloor(probeId: number, floor: LsnFloor, startedAtMs: number): void;
+  onOutageChange(): void;
+}
+
+/** The state of one router's outage. */
+export class OutageTracker {
+  /** Null while the primary answers. Each change replaces the object. */
+  outage: PrimaryOutage | null = null;
+  /** When the outage began, on the monotonic clock. */
+  sinceMs = 0;
+  /** Why the last quorum read of this outage has failed. Null if it has succeeded, or none has ended yet. */
+  obstacle: string | null = null;
+  readonly #owner: OutageTrackerOwner;
+  readonly #readQuorum: () => Promise<QuorumReadResult>;
+  readonly #commits: SharedCommitCounter;
+  /** The primary's position after the proxy's first `count` unreplicated commits. */
+  #unreplicated: { readonly count: number; readonly floor: LsnFloor | null } = { count: 0, floor: null };
+  #longTimer: NodeJS.Timeout | undefined;
+  #isReading = false;
+  #isReadWanted = false;
+  #lastSentId = 0;
+
+  constructor(owner: OutageTrackerOwner, readQuorum: () => Promise<QuorumReadResult>, commits: SharedCommitCounter) {
+    this.#owner = owner;
+    this.#readQuorum = readQuorum;
+    this.#commits = commits;
+  }
+
+  /** Begins or ends the outage. The caller acts on the change itself. */
+  setPrimaryAway(isAway: boolean): void {
+    if (isAway === (this.outage !== null)) return;
+    clearTimeout(this.#longTimer);
+    this.obstacle = null;
+    this.outage = isAway ? { hasQuorum: false, isLong: false, avoidsPrimary: false } : null;
+    if (!isAway) return;
+    this.sinceMs = performance.now();
+    this.#longTimer = setTimeout(() => this.#change({ isLong: true, avoidsPrimary: true }), LONG_OUTAGE_MS).unref();
+  }
+
+  /** Call this when a replica has reached the floor of the last quorum read. */
+  onFreshReplica(): void {
+    if (this.outage?.avoidsPrimary === false) this.#change({ avoidsPrimary: true });
+  }
+
+  /** See `SharedCommitCounter.unreplicatedCount`. Read this before a probe is sent to the primary. */
+  get unreplicatedCount(): number {
+    return this.#commits.unreplicatedCount;
+  }
+
+  /** Records the primary's answer to a probe before which {@link unreplicatedCount} was `count`. */
+  onPrimaryPosition(count: number, floor: LsnFloor): void {
+    // The counter wraps around.
+    if (((count - this.#unreplicated.count) | 0) > 0) this.#unreplicated = { count, floor };
+  }
+
+  /** During an outage, ensures that a quorum read with this probe ID or a later one is made. */
+  requestProbe(probeId: number = nextProbeId(this.#owner.probes)): void {
+    if (this.outage === null || (this.#isReading && probeId <= this.#lastSentId)) return;
+    this.#isReadWanted = true;
+    if (!this.#isReading) void this.#readWhileWanted();
+  }
+
+  async #readWhileWanted(): Promise<void> {
+    this.#isReading = true;
+    // Reads that begin in this turn of the event loop share the first quorum read.
+    await null;
+    while (this.#isReadWanted && this.outage !== null) {
+      this.#isReadWanted = false;
+      const [probeId, startedAtMs] = [recordProbeSent(this.#owner.probes), performance.now()];
+      this.#lastSentId = probeId;
+      const result = this.#coverUnreplicatedCommits(await this.#readQuorum());
+      if (this.outage === null) break;
+      const wasFailing = this.obstacle !== null;
+      this.obstacle = 'obstacle' in result ? result.obstacle : null;
+      const hasQuorum = this.obstacle === null;
+      if ('floor' in result) this.#owner.onQuorumFloor(probeId, result.floor, startedAtMs);
+      if (hasQuorum !== this.outage.hasQuorum || (!hasQuorum && !wasFailing)) this.#change({ hasQuorum });
+      await sleep(Math.max(0, startedAtMs + MIN_QUORUM_READ_INTERVAL_MS - performance.now()));
+    }
+    this.#isReading = false;
+  }
+
+  /** A quorum need not have a commit that waited for no standby, so only the primary's position can cover one. */
+  #coverUnreplicatedCommits(result: QuorumReadResult): QuorumReadResult {
+    if ('obstacle' in result) return result;
+    const { count, floor } = this.#unreplicated;
+    // An established term has all that has survived of the earlier timelines.
+    const isCovered = floor === null || floor.timeline < result.floor.timeline || floor.lsn <= result.floor.lsn;
+    return isCovered && count === this.unreplicatedCount
+      ? result
+      : { obstacle: 'the replicas may lack a commit that waited for no standby' };
+  }
+
+  #change(fields: Partial<PrimaryOutage>): void {
+    this.outage = { ...this.outage!, ...fields };
+    this.#owner.onOutageChange();
+  }
+}
