@@ -113,9 +113,11 @@ export function chooseServer(
         ? routeToPrimary(view, 'shared-read')
         : { kind: 'replica', replica, reason: 'fresh-replica' };
   }
-  if (view.outage?.hasQuorum) return waitForQuorumOrReplica(view, request, freshness, nowMs);
+  if (view.outage?.quorum === 'reached') return waitForQuorumOrReplica(view, request, freshness, nowMs);
   return (
-    (view.outage?.isLong ? routeUnprovenRead(view, request, session, nowMs, random) : null) ??
+    (view.outage?.isLong && view.outage.quorum === 'missing'
+      ? routeUnprovenRead(view, request, session, nowMs, random)
+      : null) ??
     (freshness.kind === 'pending'
       ? routeReadAwaitingProbe(view, request, freshness.probeId, nowMs)
       : routeWithoutFreshReplica(view, request, freshness.floor, nowMs))

@@ -18,7 +18,7 @@ export function applyProbeResults(session: SessionConsistencyState, view: Router
     session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
     session.primaryProbeId = 0;
   }
-  if (view.outage?.hasQuorum) replaceUnreachableFloor(session, view);
+  if (view.outage?.quorum === 'reached') replaceUnreachableFloor(session, view);
 }
 
 /**

@@ -7,8 +7,8 @@ export const LONG_OUTAGE_MS = 1_000;
 
 /** There is no primary, or it does not answer the router's probes. A standby cluster has no outages. */
 export interface PrimaryOutage {
-  /** True if the last quorum read has succeeded, so that reads get their floors from the replicas. */
-  readonly hasQuorum: boolean;
+  /** The outcome of the last quorum read. While it is `reached`, reads get their floors from the replicas. */
+  readonly quorum: 'unknown' | 'reached' | 'missing';
   /** True after `LONG_OUTAGE_MS`. From then on a read may accept a lower level, or the risk of error 40001. */
   readonly isLong: boolean;
   /** True once a replica has reached a quorum's floor, or the outage is long. Reads then leave the primary. */

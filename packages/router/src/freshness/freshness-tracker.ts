@@ -217,7 +217,8 @@ export class FreshnessTracker {
    * probe would be slower still, and the primary would soon have all reads. So only failing probes get a short wait.
    */
   #extendForProbe(timeoutMs: number): number {
-    const isWorking = this.#positions.primaryProber?.isFailing === false && !this.#positions.view.outage?.hasQuorum;
+    const isWorking =
+      this.#positions.primaryProber?.isFailing === false && this.#positions.view.outage?.quorum !== 'reached';
     return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
   }
 
@@ -284,10 +285,10 @@ export class FreshnessTracker {
    * cluster, and a tracker that has stopped.
    */
   get lacksFloor(): boolean {
-    const { view, outages, isStopped } = this.#positions;
+    const { view, isStopped } = this.#positions;
     const { topology, outage } = view;
     if (isStopped || topology.isStale || getStandbyClusterSource(topology) !== null) return true;
-    return outages.obstacle !== null && (topology.primary.kind === 'absent' || outage?.isLong === true);
+    return outage?.quorum === 'missing' && (topology.primary.kind === 'absent' || outage.isLong);
   }
 
   /** True if the barrier's floor is known, and the replica has been seen to reach it. */
@@ -314,7 +315,7 @@ export class FreshnessTracker {
     barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
     // A later quorum read covers the same commits, without the WAL that the primary has not sent.
     const { outage, topology } = this.#positions.view;
-    if (outage?.hasQuorum && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
+    if (outage?.quorum === 'reached' && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
       barrier.floor = floor;
     if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#positions.view;
     return withReadBarrier(this.#positions.view, barrier);

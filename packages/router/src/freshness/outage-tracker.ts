@@ -23,6 +23,8 @@ const MIN_QUORUM_READ_INTERVAL_MS = 5;
 /** Implemented by `PositionTracker`. */
 export interface OutageTrackerOwner {
   readonly probes: ProbeCounters;
+  /** True if a usable replica has been seen to reach the latest floor. */
+  readonly hasFreshReplica: boolean;
   /** `startedAtMs` is on the monotonic clock. */
   onQuorumFloor(probeId: number, floor: LsnFloor, startedAtMs: number): void;
   onOutageChange(): void;
@@ -34,8 +36,8 @@ export class OutageTracker {
   outage: PrimaryOutage | null = null;
   /** When the outage began, on the monotonic clock. */
   sinceMs = 0;
-  /** Why the last quorum read of this outage has failed. Null if it has succeeded, or none has ended yet. */
-  obstacle: string | null = null;
+  /** Why the quorum was last `missing`. */
+  obstacle = '';
   readonly #owner: OutageTrackerOwner;
   readonly #readQuorum: () => Promise<QuorumReadResult>;
   readonly #commits: SharedCommitCounter;
@@ -56,16 +58,21 @@ export class OutageTracker {
   setPrimaryAway(isAway: boolean): void {
     if (isAway === (this.outage !== null)) return;
     clearTimeout(this.#longTimer);
-    this.obstacle = null;
-    this.outage = isAway ? { hasQuorum: false, isLong: false, avoidsPrimary: false } : null;
+    this.outage = isAway ? { quorum: 'unknown', isLong: false, avoidsPrimary: false } : null;
     if (!isAway) return;
     this.sinceMs = performance.now();
     this.#longTimer = setTimeout(() => this.#change({ isLong: true, avoidsPrimary: true }), LONG_OUTAGE_MS).unref();
   }
 
-  /** Call this when a replica has reached the floor of the last quorum read. */
-  onFreshReplica(): void {
-    if (this.outage?.avoidsPrimary === false) this.#change({ avoidsPrimary: true });
+  /** A quorum that was missing may be there in a new topology. The caller acts on the change itself. */
+  onTopology(): void {
+    if (this.outage?.quorum === 'missing') this.outage = { ...this.outage, quorum: 'unknown' };
+  }
+
+  /** Call this when the floor or a replica's position has changed. */
+  checkReplicas(): void {
+    if (this.outage?.quorum === 'reached' && !this.outage.avoidsPrimary && this.#owner.hasFreshReplica)
+      this.#change({ avoidsPrimary: true });
   }
 
   /** See `SharedCommitCounter.unreplicatedCount`. Read this before a probe is sent to the primary. */
@@ -96,11 +103,11 @@ export class OutageTracker {
       this.#lastSentId = probeId;
       const result = this.#coverUnreplicatedCommits(await this.#readQuorum());
       if (this.outage === null) break;
-      const wasFailing = this.obstacle !== null;
-      this.obstacle = 'obstacle' in result ? result.obstacle : null;
-      const hasQuorum = this.obstacle === null;
       if ('floor' in result) this.#owner.onQuorumFloor(probeId, result.floor, startedAtMs);
-      if (hasQuorum !== this.outage.hasQuorum || (!hasQuorum && !wasFailing)) this.#change({ hasQuorum });
+      else this.obstacle = result.obstacle;
+      const quorum = 'floor' in result ? 'reached' : 'missing';
+      if (quorum !== this.outage.quorum) this.#change({ quorum });
+      this.checkReplicas();
       await sleep(Math.max(0, startedAtMs + MIN_QUORUM_READ_INTERVAL_MS - performance.now()));
     }
     this.#isReading = false;

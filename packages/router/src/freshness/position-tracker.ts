@@ -166,14 +166,14 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   get outageReads(): OutageReads | undefined {
     const { outage, policy } = this.view;
     if (outage === null) return undefined;
-    if (outage.hasQuorum && this.#hasFreshReplica) return { state: 'fresh' };
-    const reason = this.outages.obstacle ?? 'no replica has replayed the last commits yet';
+    if (outage.quorum === 'reached' && this.hasFreshReplica) return { state: 'fresh' };
+    const reason = outage.quorum === 'missing' ? this.outages.obstacle : 'no replica is known to have the last commits';
     const hasReplica = pickMostAdvancedReplica(this.view, performance.now()) !== null;
-    const isStale = outage.isLong && !outage.hasQuorum && policy.withoutPrimary === 'stale' && hasReplica;
+    const isStale = outage.isLong && outage.quorum === 'missing' && policy.withoutPrimary === 'stale' && hasReplica;
     return { state: isStale ? 'stale' : 'waiting', reason };
   }
 
-  get #hasFreshReplica(): boolean {
+  get hasFreshReplica(): boolean {
     const best = pickMostAdvancedReplica(this.view, performance.now());
     return best !== null && hasReachedLsnFloor(best.position, this.consistencyState.floor, this.view.topology);
   }
@@ -248,6 +248,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
       if (isOtherServer || term < this.view.topology.term - 1) this.#replayedProbes.delete(id);
     }
     this.#syncProber(topology);
+    this.outages.onTopology();
     this.view = this.#buildView(topology, 'slow');
     this.#syncPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
@@ -406,8 +407,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     this.lag.recordPrimaryLsn(floor.lsn, startedAtMs);
     this.#publishProbeResult(lastAnsweredId, probeId, { endOfWal: floor, commitBound: floor, xmax: UNKNOWN_XMAX });
     if (hasFallen) this.waiters.wakeAll();
-    if (this.#hasFreshReplica) this.outages.onFreshReplica();
-    else this.pollReplicas();
+    if (!this.hasFreshReplica) this.pollReplicas();
   }
 
   onPrimaryAwayChange(): void {
@@ -456,7 +456,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     this.#recordReplayedProbe(state);
     const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
     state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
-    if (this.view.outage?.hasQuorum && this.#hasFreshReplica) this.outages.onFreshReplica();
+    if (this.view.outage !== null) this.outages.checkReplicas();
     // The answer also lets this replica's sessions read on one that is further ahead.
     for (const { state: each } of this.#pollers.values())
       if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))

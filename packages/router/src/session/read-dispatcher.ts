@@ -254,7 +254,7 @@ export class ReadDispatcher {
   #dispatchWithoutReplica(plan: RequestPlan, { kind, reason }: RouteDecision): DispatchResult {
     const { request } = plan;
     const { context, state, responder } = this.#components;
-    const hasQuorum = context.positions.view.outage?.hasQuorum === true;
+    const hasQuorum = context.positions.view.outage?.quorum === 'reached';
     const mayUsePrimary =
       !hasQuorum &&
       (reason === 'primary-draining' || state.isTransactionWritable || plan.description.setupServer !== null);
