@@ -28,6 +28,7 @@ export const GUARANTEE_TESTS = [
   'G17: a clone outlasts the retained WAL',
   'G18: a replication client of a former primary is disconnected',
   'G19: `config set` changes what the cluster does',
+  'G20: reads and logins go on',
 ];
 
 /** Returns `{ file, text }` for each quick test file of the stages with servers. `file` is an absolute path. */

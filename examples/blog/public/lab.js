@@ -110,7 +110,7 @@ function drawAnswers(servers, writes, total, stale, { eventual, late }) {
   const share = total === 0 ? 0 : Math.round((onReplicas / total) * 100);
   byId('answer-where').textContent = primary
     ? `All ${round(writes)} writes a second go to ${primary.id}, the primary. ${share} % of the reads are answered by replicas.`
-    : 'There is no primary at the moment. Writes and strong reads wait for the next one.';
+    : 'There is no primary at the moment. Writes wait, reads go on.';
   const each = replicas.length === 0 ? 0 : onReplicas / replicas.length;
   byId('answer-double').textContent =
     `A replica. Now ${replicas.length} of them answer about ${round(each)} reads a second each; with one more it would be ${round(onReplicas / (replicas.length + 1))}. ` +

@@ -297,7 +297,7 @@ export class FakeCluster implements ClusterFacade {
       acks > 0
         ? 'every commit is on 2 servers before it is acknowledged'
         : 'WRITES ARE NOT PROTECTED: there is no synchronous standby, so losing the primary loses commits';
-    if (verdict === 'no-primary') return 'No primary: a failover is in progress. Writes are not possible.';
+    if (verdict === 'no-primary') return 'No primary: a failover is in progress. Writes wait, reads go on.';
     const replicas = [...this.members.values()].filter(
       member => member.role === 'replica' && member.state === 'running',
     ).length;

@@ -103,7 +103,7 @@ export const noPrimaryError = (reason: string): RouterFailure =>
     '57P03',
     `there is no primary: ${reason}`,
     undefined,
-    'Writes and strong reads wait for a primary up to the hold timeout; try again.',
+    'Writes, and reads that no replica can be proved fresh for, wait for a primary up to the hold timeout; try again.',
   );
 /**
  * Rejects a write while the primary's disk is almost full, in the wording of PostgreSQL's own error. The remaining

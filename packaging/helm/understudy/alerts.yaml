@@ -17,7 +17,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: There has been no primary for 15 s.
-          description: Writes and strong reads wait, and will fail. See `understudy status` and `understudy events`.
+          description: Writes wait, and will fail. See `understudy status` and `understudy events`.
           runbook: docs/runbook.md#understudynoprimary
       - alert: UnderstudyNotProtected
         expr: understudy_protected == 0 unless understudy_standby == 1

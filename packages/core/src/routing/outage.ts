@@ -24,3 +24,11 @@ export interface OutageReads {
   /** Why their freshness cannot be proved, as a clause. Absent if they are `fresh`. */
   readonly reason?: string | undefined;
 }
+
+/** Returns a sentence on what clients meet during the outage. */
+export function describeOutage({ state, reason }: OutageReads): string {
+  if (state === 'fresh') return 'Writes wait, reads go on.';
+  return state === 'stale'
+    ? `Writes wait, and READS MAY BE STALE, because ${reason}.`
+    : `Writes and strong reads wait, because ${reason}.`;
+}

@@ -14,6 +14,8 @@ import {
   type RouterView,
   reconcileReplicaStates,
   recordCommitByOtherWorker,
+  recordProbeSent,
+  recordQuorumFloor,
   routeReason,
   SESSION_CONSISTENCY,
   type SessionConsistencyState,
@@ -365,5 +367,87 @@ describe('a read whose replicas are 1,000 bytes behind', () => {
     const causality = at(2000n);
     recordCommitByOtherWorker(causality);
     expect(route(buildTestView([replayingAt(rate, 0)], { causality }))).toMatchObject(expected);
+  });
+});
+
+describe('a read during an outage', () => {
+  const replicas = () => [replicaAt('n2', 40n, NOW), replicaAt('n3', 50n, NOW)];
+  const quorum = { quorum: 'reached', isLong: false, avoidsPrimary: true } as const;
+  const noQuorum = { quorum: 'missing', isLong: true, avoidsPrimary: true } as const;
+  const pending = () => Object.assign(at(0n), { probeId: 2 });
+  const on = (id: string, reason: string) => ({ kind: 'replica', replica: { server: { id } }, reason });
+  const stale = { withoutPrimary: 'stale' } as const;
+
+  it.each<[string, TestViewOptions, Partial<RouteRequest>, object]>([
+    ['waits for a quorum read', { outage: quorum, causality: pending() }, {}, { kind: 'wait-probe' }],
+    [
+      'does so whatever onStale says',
+      { outage: quorum, causality: pending(), policy: { onStale: 'primary' } },
+      {},
+      { kind: 'wait-probe' },
+    ],
+    ['uses the replica that has its floor', { outage: quorum, causality: at(50n) }, {}, on('n3', 'fresh-replica')],
+    [
+      'waits for replay beyond freshWaitMs',
+      { outage: quorum, causality: at(60n) },
+      { waitedMs: 100 },
+      { kind: 'wait-replay' },
+    ],
+    [
+      'is then held, and not sent to the silent primary',
+      { outage: quorum, causality: at(60n) },
+      { waitedMs: 250 },
+      { kind: 'hold' },
+    ],
+    [
+      'is never stale while there is a quorum',
+      { outage: { ...quorum, isLong: true }, causality: at(60n), policy: stale },
+      { waitedMs: 250, sessionLevel: EVENTUAL_CONSISTENCY },
+      { kind: 'hold' },
+    ],
+    [
+      'is held without a quorum',
+      { outage: noQuorum, primary: absent, causality: pending() },
+      { sessionLevel: STRONG_CONSISTENCY },
+      { kind: 'hold' },
+    ],
+    [
+      'has the level of its session then',
+      { outage: noQuorum, primary: absent, causality: pending() },
+      { sessionLevel: EVENTUAL_CONSISTENCY },
+      { kind: 'replica', reason: 'may-be-stale' },
+    ],
+    [
+      'uses the most advanced replica if the operator allows it',
+      { outage: noQuorum, primary: absent, causality: pending(), policy: stale },
+      {},
+      on('n3', 'may-be-stale'),
+    ],
+    [
+      'does not in a short outage',
+      { outage: { ...noQuorum, isLong: false }, primary: absent, causality: pending(), policy: stale },
+      {},
+      { kind: 'hold' },
+    ],
+    [
+      'does not before the quorum has been asked',
+      { outage: { ...noQuorum, quorum: 'unknown' }, primary: absent, causality: pending(), policy: stale },
+      {},
+      { kind: 'hold' },
+    ],
+  ])('%s', (_, options, request, expected) => {
+    expect(route(buildTestView(replicas(), options), request)).toMatchObject(expected);
+  });
+
+  it('replaces a floor of its session that no replica can reach, but only by a later quorum read', () => {
+    const causality = at(70n);
+    const session = { ...createSessionConsistencyState(), floor: causality.floor };
+    const view = buildTestView(replicas(), { outage: quorum, causality });
+    const readQuorum = () => recordQuorumFloor(causality, recordProbeSent(causality.probes), { timeline: 1, lsn: 40n });
+    readQuorum();
+    expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject({ kind: 'wait-probe', probeId: 3 });
+    readQuorum();
+    // The session may have read on n3 before.
+    expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject(on('n3', 'fresh-replica'));
   });
 });

@@ -5,6 +5,7 @@ import {
   createReplicaState,
   createRouterConsistencyState,
   DEFAULT_READ_POLICY,
+  type PrimaryOutage,
   type PrimaryPositions,
   type PrimaryState,
   type ReadPolicy,
@@ -83,6 +84,7 @@ export interface TestViewOptions {
   readonly policy?: Partial<ReadPolicy>;
   readonly primary?: PrimaryState;
   readonly isStale?: true;
+  readonly outage?: PrimaryOutage;
   readonly causality?: RouterConsistencyState;
   readonly primaryCandidate?: ReplicaState;
 }
@@ -94,6 +96,7 @@ export function buildTestView(replicas: readonly ReplicaState[], parts: TestView
   );
   return buildRouterView({
     topology: of,
+    outage: parts.outage ?? null,
     replicas,
     primary: parts.primaryCandidate ?? null,
     consistencyState: parts.causality ?? routerAt(0n, of),

@@ -170,6 +170,12 @@ export class PrimaryDispatcher {
     const { request, description } = plan;
     const { context, state } = this.#components;
     const { transaction } = state;
+    if (transaction?.reasonToRefuseWrites && !description.isPlainRead && !description.isPlainEnd)
+      return last === undefined
+        ? this.#waiter.blockOn(
+            this.#waiter.abortStatement(request, transactionLostError(transaction.reasonToRefuseWrites)),
+          )
+        : 'blocked';
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
@@ -178,12 +184,6 @@ export class PrimaryDispatcher {
       if (hidden instanceof Promise) return this.#waiter.blockOnCancellable(request, hidden);
       if (hidden.length === 0) transaction.confirmReplicaReads();
     }
-    if (transaction?.reasonToRefuseWrites && !description.isPlainRead && !description.isPlainEnd)
-      return last === undefined
-        ? this.#waiter.blockOn(
-            this.#waiter.abortStatement(request, transactionLostError(transaction.reasonToRefuseWrites)),
-          )
-        : 'blocked';
     if (description.signalsBackend && last !== undefined) return 'blocked';
     const mayVacuum = server !== null && request.statements[0]?.kind === 'utility';
     const feedback = mayVacuum ? this.feedback.beforeRequest(request) : null;

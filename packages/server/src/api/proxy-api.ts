@@ -5,6 +5,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { CONDITIONS, formatAlarm } from '@understudy/core/failover';
 import {
   describeFullRouter,
+  describeOutage,
   type ExternalClusterStatus,
   findCapacityLimit,
   summarizeReads,
@@ -54,6 +55,11 @@ function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalPro
     const message = formatAlarm(CONDITIONS['router-full'], describeFullRouter(router.full));
     cluster.alarms = [...cluster.alarms, { code: 'router-full', member: 'router', message }];
   }
+  if (traffic?.outageReads?.state === 'stale')
+    cluster.alarms = [
+      ...cluster.alarms,
+      { code: 'stale-reads', member: 'router', message: describeOutage(traffic.outageReads) },
+    ];
   const verdict =
     cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
   const listening = outages ? null : facade.address();

@@ -2,6 +2,7 @@
 // is.
 
 import { awaitsIndexRebuild, formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
+import { describeOutage } from '@understudy/core/routing';
 import type { MemberStatus } from '../api/types.ts';
 import { formatStandbySummary } from './standby-status.ts';
 import { hasLostStoreContact, isLeadershipInDoubt, type StatusInputs, type StoreContact } from './status-inputs.ts';
@@ -15,6 +16,14 @@ export interface SummaryFacts {
   readonly protectionDoubt: string | null;
   /** See `StatusDocument.durability.exceptions`. */
   readonly exceptions: string | undefined;
+}
+
+/** Returns a sentence if a router may be serving stale reads, and the summary does not already say so. */
+export function describeStaleReads({ router, topology }: StatusInputs): readonly string[] {
+  const reads = router.traffic?.outageReads;
+  return reads?.state === 'stale' && topology.primary.kind !== 'absent'
+    ? [`A router cannot use the primary. ${describeOutage(reads)}`]
+    : [];
 }
 
 export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string {
@@ -50,7 +59,9 @@ function describeCluster(inputs: StatusInputs, facts: SummaryFacts): string {
   const lastPrimary = inputs.state.rule?.primary;
   if (hasLostStoreContact(inputs) && lastPrimary !== undefined && lastPrimary !== storeContact?.member)
     return `Before that, ${lastPrimary} was the primary. Its own status says whether it still is. Without etcd there is no failover.`;
-  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}. Writes are not possible.`;
+  const outageReads = inputs.router.traffic?.outageReads;
+  const outage = outageReads ? describeOutage(outageReads) : 'Writes are not possible.';
+  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}. ${outage}`;
   const primary = topology.primary.server.id;
   if (isLeadershipInDoubt(inputs))
     return `No synchronous standby acknowledges the commits of ${primary}, so it may have been replaced as the primary.`;

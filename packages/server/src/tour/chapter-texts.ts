@@ -130,8 +130,8 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
   {
     id: 'failover',
     title: 'The primary fails',
-    idea: 'A failover has four phases: the detection of the failure, the election of the replica with the most WAL, its promotion, and the catch-up of the synchronous standbys. Meanwhile the router holds statements, and client connections stay open.',
-    doing: 'The primary is killed with SIGKILL while a client inserts rows as fast as it can.',
+    idea: 'A failover has four phases: the detection of the failure, the election of the replica with the most WAL, its promotion, and the catch-up of the synchronous standbys. Meanwhile writes wait, reads go on, and client connections stay open. Reads pause only from the election until the catch-up.',
+    doing: 'The primary is killed with SIGKILL while one client inserts rows as fast as it can, and another reads.',
     question: 'Which address does the application use after a failover?',
     choices: ['The address of the new primary.', 'The same as before: the router’s.', 'The address of any replica.'],
     right: 1,

@@ -7,14 +7,18 @@ import {
   formatFailoverTiming,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { sleep, succeeds } from '@understudy/os';
 import type { KillPrimaryOptions } from '../api/facade.ts';
+import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, requirePrimary, requireReplicas, waitFor, waitUntilReady } from './chapter-context.ts';
 import { concludeAsyncLoss, concludeFailover, concludeRejoin, type KillOutcome } from './conclusions.ts';
+import { withClient } from './connections.ts';
 import { AckRecordingWriter, type AckRecordingWriterResult, runThenStopWriters } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
 /** The number of acknowledged writes to wait for before and after each step. */
 const WRITES_PER_STEP = 20;
+const READ_INTERVAL_MS = 5;
 
 const REJOIN_STEPS: Readonly<Partial<Record<EventKind, string>>> = {
   'wal-archived': 'its diverged WAL was saved',
@@ -29,13 +33,15 @@ export async function runFailoverChapter(context: ChapterContext, victims: 'prim
   const replicas = requireReplicas(await waitUntilReady(facade), victims === 'two' ? 2 : 1);
   const writer = new AckRecordingWriter(facade.url('router'));
   return await runThenStopWriters([writer], async () => {
-    const kill = await killPrimary(context, [writer], victims === 'two' ? { replica: replicas[0].id } : {});
+    const killing = killPrimary(context, [writer], victims === 'two' ? { replica: replicas[0].id } : {});
+    const [kill, readGapMs] = await Promise.all([killing, measureLongestReadGap(facade.url('router'), killing)]);
     const result = await writer.finish();
     report(
       'client',
       `longest pause ${result.longestGapMs} ms, errors ${result.errors}, reconnects ${result.reconnects}`,
     );
     report('writes', formatWrites(result));
+    report('reader', readGapMs === null ? 'a read failed' : `longest pause ${readGapMs} ms`);
     return concludeFailover(kill, result);
   });
 }
@@ -97,6 +103,21 @@ async function killPrimary(
   if (timing) report('failover', timing);
   await waitForWrites(writers);
   return { killed, newPrimary: newPrimary!, durability: before.durability.mode };
+}
+
+/** Reads until `work` has ended. Returns the longest time between two answers, or null if a read has failed. */
+function measureLongestReadGap(url: string, work: Promise<unknown>): Promise<number | null> {
+  let isDone = false;
+  void succeeds(work).then(() => (isDone = true));
+  return withClient(url, async client => {
+    let longestMs = 0;
+    for (let lastMs: number | null = null; !isDone; lastMs = performance.now()) {
+      await sleep(READ_INTERVAL_MS);
+      await client.query(`select from ${TOUR_SCHEMA_NAME}.ledger limit 1`);
+      longestMs = Math.max(longestMs, lastMs === null ? 0 : performance.now() - lastMs);
+    }
+    return Math.round(longestMs);
+  }).catch(() => null);
 }
 
 function waitForWrites(writers: readonly AckRecordingWriter[]): Promise<true> {

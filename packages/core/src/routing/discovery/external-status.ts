@@ -18,6 +18,7 @@ export type ExternalAlarmCode =
   | 'connections-exhausted'
   | 'router-full'
   | 'no-primary'
+  | 'stale-reads'
   | 'several-primaries'
   | 'address-unreachable'
   | 'login-refused'

@@ -38,6 +38,7 @@ const RETRY_CAUSES = [
   'lane-slow',
   'blocked',
   'overdue',
+  'primary-away',
   'preamble',
   'lane-too-large',
   'moved',

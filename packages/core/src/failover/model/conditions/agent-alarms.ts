@@ -3,7 +3,7 @@
 
 import { type Alarms, defineAlarms, NOT_AFFECTED } from './condition.ts';
 
-const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
+const NO_PRIMARY = 'Writes are not possible. Strong reads go on only while a quorum of replicas answers.';
 const PRIMARY_BACK = 'The primary {primary} is back, and was not replaced.';
 const NOT_CREATED = 'There is no primary yet, so neither writes nor reads are possible.';
 const REPLICA_OUT =

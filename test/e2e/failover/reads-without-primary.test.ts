@@ -1,0 +1,267 @@
+// The cluster is paused, so that no failover ends an outage. A read that needed the primary would never be answered.
+
+import pg from 'pg';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { freeze, signalAll } from '../../support/freeze.ts';
+import { lastRoute } from '../../support/proxy-fixture.ts';
+import { until } from '../../support/wait.ts';
+
+const READ = 'SELECT max(id) AS id FROM posts';
+
+let cluster: TestCluster;
+let status: StatusDocument;
+let lastId = 0;
+const thaws: (() => void)[] = [];
+
+async function connect(config: pg.ClientConfig & { readonly member?: string } = {}): Promise<pg.Client> {
+  const { hostname, port, username, password, pathname } = new URL(cluster.url);
+  const client = new pg.Client({
+    host: hostname,
+    port: status.members.find(({ id }) => id === config.member)?.port ?? Number(port),
+    user: username,
+    password: decodeURIComponent(password),
+    database: pathname.slice(1),
+    ...config,
+  });
+  client.on('error', () => undefined);
+  onTestFinished(() => void client.end().catch(() => undefined));
+  await client.connect();
+  return client;
+}
+
+const connectToPrimary = (config: pg.ClientConfig = {}) => connect({ member: primaryOf(status).id, ...config });
+const atLevel = (level: string) => connect({ options: `-c understudy.consistency=${level}` });
+const listReplicas = () => status.members.filter(({ role }) => role === 'replica');
+const write = (client: pg.Client) => client.query(`INSERT INTO posts VALUES (${++lastId})`);
+const read = async (client: pg.Client): Promise<number> => (await client.query(READ)).rows[0].id;
+const freezeMember = async (member = primaryOf(status)) => void thaws.push(await freeze(cluster, member));
+const thawAll = () => thaws.splice(0).forEach(thaw => thaw());
+const waitForReads = (state: string, reason = '') =>
+  cluster.waitForStatus(`reads that are ${state} ${reason}`, ({ router }) => {
+    const reads = router.traffic?.outageReads;
+    return reads?.state === state && (reads.reason ?? '').includes(reason);
+  });
+
+async function run(...args: string[]): Promise<void> {
+  const { code, stderr } = await cluster.command(...args);
+  expect(code, stderr).toBe(0);
+}
+
+/** Keeps further WAL from the replicas. */
+async function freezeWalSenders(direct: pg.Client): Promise<void> {
+  const pids = (await direct.query('SELECT pid FROM pg_stat_replication')).rows.map(({ pid }) => pid);
+  signalAll(pids, 'SIGSTOP');
+  thaws.push(() => signalAll(pids, 'SIGCONT'));
+}
+
+beforeAll(async () => {
+  cluster = await TestCluster.start({ proxy: { workers: 2 } });
+  const client = cluster.client();
+  await client.connect();
+  await client.query('CREATE TABLE posts (id int); INSERT INTO posts VALUES (0)');
+  await client.end();
+  status = await cluster.waitUntilHealthy();
+  await run('cluster', 'pause');
+});
+afterEach(async () => {
+  thawAll();
+  await cluster.waitForStatus(
+    'the end of the outage',
+    ({ members, router }) => members.every(({ state }) => state === 'running') && !router.traffic?.outageReads,
+  );
+});
+afterAll(() => cluster.destroy());
+
+describe('while the primary is frozen', () => {
+  test('G20: reads and logins go on, and see every commit, also in a database that is new to the router', async () => {
+    const [direct, reader] = [await connectToPrimary(), await connect()];
+    await read(reader);
+    await direct.query('CREATE DATABASE unused');
+    await (await connectToPrimary({ database: 'unused' })).query('CREATE TABLE posts AS SELECT -1 AS id');
+    await direct.query("CREATE ROLE newcomer LOGIN PASSWORD 'pw'; GRANT SELECT ON posts TO newcomer");
+    await write(direct);
+    await freezeMember();
+
+    expect(await read(reader)).toBe(lastId);
+    for (const sql of ['SET search_path TO public', 'SET ROLE newcomer', 'BEGIN', "SET LOCAL app.tenant = 'a'"])
+      await reader.query(sql);
+    expect(await read(reader)).toBe(lastId);
+    await reader.query('COMMIT');
+    expect(await read(await connect({ user: 'newcomer', password: 'pw', application_name: 'new' }))).toBe(lastId);
+    expect(await read(await connect({ database: 'unused' }))).toBe(-1);
+    expect(await read(await atLevel('bounded'))).toBe(lastId);
+    await waitForReads('fresh');
+
+    const written = write(reader).catch(error => error.code);
+    thawAll();
+    // The role may only read, which the primary says once it is back.
+    expect(await written).toBe('42501');
+    lastId -= 1;
+  });
+
+  test.each(['strong', 'session'])('a floor in WAL that was never sent does not stop a %s reader', async level => {
+    const [direct, client] = [await connectToPrimary(), await atLevel(level)];
+    await write(client);
+    await freezeWalSenders(direct);
+    await direct.query('BEGIN');
+    await direct.query('INSERT INTO posts VALUES (-1)');
+    // After a commit through the router, the floor is the end of the WAL. This commit writes nothing.
+    await client.query('UPDATE posts SET id = id WHERE false');
+    await client.query('SHOW understudy.token');
+    await freezeMember();
+    expect(await read(client)).toBe(lastId);
+  });
+
+  test('reads go on if the WAL of the replicas ends inside a record', async () => {
+    const [direct, reader] = [await connectToPrimary(), await connect()];
+    const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
+    await write(direct);
+    await direct.query('BEGIN');
+    // The WAL writer flushes only the full pages of a record that no commit follows.
+    await until('replicas that end with a fragment', async () => {
+      thawAll();
+      const { rows } = await direct.query("SELECT pg_logical_emit_message(false, 't', repeat('x', 2000000)) AS lsn");
+      const received = (condition: string) =>
+        Promise.all(replicas.map(each => each.query(`SELECT pg_last_wal_receive_lsn() ${condition} AS yes`))).then(
+          results => results.every(result => result.rows[0].yes),
+        );
+      await until('most of the record', () => received(`> '${rows[0].lsn}'::pg_lsn - 1000000`));
+      await freezeMember();
+      return await received(`< '${rows[0].lsn}'`);
+    });
+    expect(await read(reader)).toBe(lastId);
+  });
+
+  test('a read that went to the primary because a write usually follows runs again on a replica', async () => {
+    const client = await connect();
+    await until('the prediction', async () => {
+      for (let i = 0; i < 32; i++) {
+        await client.query('BEGIN');
+        await client.query('SELECT count(*) FROM posts');
+        await write(client);
+        await client.query('COMMIT');
+      }
+      await client.query('BEGIN');
+      await client.query('SELECT count(*) FROM posts');
+      const route = await lastRoute(client);
+      await client.query('COMMIT');
+      return route.includes('a write usually follows');
+    });
+    await freezeMember();
+    await client.query('BEGIN');
+    expect((await client.query('SELECT count(*) FROM posts')).rowCount).toBe(1);
+    expect(await lastRoute(client)).not.toContain(primaryOf(status).id);
+    const written = write(client);
+    thawAll();
+    await written;
+    expect((await client.query('COMMIT')).command).toBe('COMMIT');
+  });
+
+  test('G4: a read waits for a commit that waited for no standby', async () => {
+    const [direct, writer] = [await connectToPrimary(), await connect()];
+    const readers = [await connect(), await connect(), await connect(), await connect()];
+    await freezeWalSenders(direct);
+    await writer.query('SET synchronous_commit = local');
+    await write(writer);
+    await freezeMember();
+    const seen = Promise.all(readers.map(read));
+    await waitForReads('waiting', 'a commit that waited for no standby');
+    thawAll();
+    expect(await seen).toEqual(readers.map(() => lastId));
+  });
+
+  test('G4: a lowered default rules quorum reads out', async () => {
+    const [direct, reader] = [await connectToPrimary(), await connect()];
+    await direct.query(
+      "CREATE ROLE batch LOGIN SUPERUSER PASSWORD 'pw'; ALTER ROLE batch SET synchronous_commit = off",
+    );
+    const batch = await connectToPrimary({ user: 'batch', password: 'pw' });
+    await read(reader);
+    await freezeWalSenders(direct);
+    await write(batch);
+    await freezeMember();
+    const seen = read(reader);
+    await waitForReads('waiting', 'synchronous_commit is lowered');
+    thawAll();
+    expect(await seen).toBe(lastId);
+    await direct.query('ALTER ROLE batch RESET ALL');
+    await cluster.waitForStatus('the default is gone', ({ durability }) => durability.exceptions === undefined);
+  });
+
+  test('G4, G16: reads and logins wait for replicas that have received a commit, but not replayed it', async () => {
+    const [direct, reader] = [await connectToPrimary(), await connect()];
+    await direct.query("CREATE ROLE leaver LOGIN PASSWORD 'old'");
+    await read(reader);
+    await connect({ user: 'leaver', password: 'old' });
+    const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
+    const startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+    const pids = await Promise.all(replicas.map(async each => (await each.query(startup)).rows[0].pid));
+    signalAll(pids, 'SIGSTOP');
+    thaws.push(() => signalAll(pids, 'SIGCONT'));
+    await direct.query("ALTER ROLE leaver PASSWORD 'new'");
+    await write(direct);
+    await freezeMember();
+    const outcomes = Promise.all([
+      read(reader),
+      connect({ user: 'leaver', password: 'old' }).catch(error => error.code),
+    ]);
+    await cluster.waitForStatus('a held read', ({ router }) => router.held > 0);
+    signalAll(pids, 'SIGCONT');
+    expect(await outcomes).toEqual([lastId, '28P01']);
+  });
+});
+
+describe('while the primary and a replica are frozen', () => {
+  const freezeTwo = () => Promise.all([freezeMember(), freezeMember(listReplicas()[0])]);
+
+  test('a strong read waits, and goes on when the replica is back', async () => {
+    const reader = await connect();
+    await write(reader);
+    await freezeMember();
+    const thawReplica = await freeze(cluster, listReplicas()[0]!);
+    thaws.push(thawReplica);
+    const seen = read(reader);
+    await waitForReads('waiting', 'too few of the synchronous standbys');
+    thawReplica();
+    expect(await seen).toBe(lastId);
+  });
+
+  test('a transaction reads at the level of its session, and may then commit but not write', async () => {
+    const [reader, writer] = [await atLevel('eventual'), await atLevel('eventual')];
+    await Promise.all([read(reader), read(writer)]);
+    await freezeTwo();
+    for (const client of [reader, writer]) {
+      await client.query('BEGIN');
+      await read(client);
+      expect(await lastRoute(client)).toContain('may be stale');
+    }
+    expect((await reader.query('COMMIT')).command).toBe('COMMIT');
+    await expect(writer.query('INSERT INTO posts VALUES (-1)')).rejects.toMatchObject({ code: '40001' });
+  });
+
+  test('G14: with withoutPrimary: stale, a strong read is answered, and its route and the status say so', async () => {
+    await run('config', 'set', 'routing.withoutPrimary', 'stale');
+    onTestFinished(() => run('config', 'unset', 'routing.withoutPrimary'));
+    const reader = await connect();
+    await read(reader);
+    await freezeTwo();
+    await read(reader);
+    expect(await lastRoute(reader)).toContain('may be stale');
+    const { verdict, summary } = await waitForReads('stale');
+    expect([verdict, summary]).toEqual([expect.not.stringMatching('healthy'), expect.stringContaining('MAY BE STALE')]);
+  });
+});
+
+test('after the primary has died, the status says that reads go on, and a snapshot is served too', async () => {
+  const reader = await connect();
+  await write(await connectToPrimary());
+  signalAll([primaryOf(status).postmasterPid!], 'SIGKILL');
+  expect(await read(reader)).toBe(lastId);
+  await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+  expect(await read(reader)).toBe(lastId);
+  await reader.query('COMMIT');
+  await cluster.waitForStatus('the summary', ({ summary }) => summary.includes('Writes wait, reads go on.'));
+  await run('cluster', 'resume');
+});
