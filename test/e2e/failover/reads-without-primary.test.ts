@@ -172,24 +172,6 @@ describe('while the primary is frozen', () => {
     expect(await seen).toEqual(readers.map(() => lastId));
   });
 
-  test('G4: a lowered default rules quorum reads out', async () => {
-    const [direct, reader] = [await connectToPrimary(), await connect()];
-    await direct.query(
-      "CREATE ROLE batch LOGIN SUPERUSER PASSWORD 'pw'; ALTER ROLE batch SET synchronous_commit = off",
-    );
-    const batch = await connectToPrimary({ user: 'batch', password: 'pw' });
-    await read(reader);
-    await freezeWalSenders(direct);
-    await write(batch);
-    await freezeMember();
-    const seen = read(reader);
-    await waitForReads('waiting', 'synchronous_commit is lowered');
-    thawAll();
-    expect(await seen).toBe(lastId);
-    await direct.query('ALTER ROLE batch RESET ALL');
-    await cluster.waitForStatus('the default is gone', ({ durability }) => durability.exceptions === undefined);
-  });
-
   test('G4, G16: reads and logins wait for replicas that have received a commit, but not replayed it', async () => {
     const [direct, reader] = [await connectToPrimary(), await connect()];
     await direct.query("CREATE ROLE leaver LOGIN PASSWORD 'old'");
@@ -207,7 +189,7 @@ describe('while the primary is frozen', () => {
       read(reader),
       connect({ user: 'leaver', password: 'old' }).catch(error => error.code),
     ]);
-    await cluster.waitForStatus('a held read', ({ router }) => router.held > 0);
+    await waitForReads('waiting', 'no replica is known to have the last commits');
     signalAll(pids, 'SIGCONT');
     expect(await outcomes).toEqual([lastId, '28P01']);
   });
@@ -264,4 +246,21 @@ test('after the primary has died, the status says that reads go on, and a snapsh
   await reader.query('COMMIT');
   await cluster.waitForStatus('the summary', ({ summary }) => summary.includes('Writes wait, reads go on.'));
   await run('cluster', 'resume');
+});
+
+// This test comes last, because the primary's agent reports the default some time after it was set or removed.
+test('G4: a lowered default rules quorum reads out', async () => {
+  status = await cluster.waitUntilHealthy();
+  await run('cluster', 'pause');
+  const [direct, reader] = [await connectToPrimary(), await connect()];
+  await direct.query("CREATE ROLE batch LOGIN SUPERUSER PASSWORD 'pw'; ALTER ROLE batch SET synchronous_commit = off");
+  const batch = await connectToPrimary({ user: 'batch', password: 'pw' });
+  await read(reader);
+  await freezeWalSenders(direct);
+  await write(batch);
+  await freezeMember();
+  const seen = read(reader);
+  await waitForReads('waiting', 'synchronous_commit is lowered');
+  thawAll();
+  expect(await seen).toBe(lastId);
 });

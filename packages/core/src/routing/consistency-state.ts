@@ -129,8 +129,8 @@ export function recordPrimaryPosition(
 }
 
 /**
- * Records that a quorum read has answered probe `probeId`. Its floor replaces the earlier one, which may include WAL that
- * the primary has not sent to any replica. No acknowledged commit lies in that WAL.
+ * Records that a quorum read has answered probe `probeId`. Its floor replaces the earlier one, which may include WAL
+ * that the primary has not sent to any replica. No acknowledged commit lies in that WAL.
  */
 export function recordQuorumFloor(router: RouterConsistencyState, probeId: number, floor: LsnFloor): void {
   if (probeId <= router.probes.lastAnsweredId) return;

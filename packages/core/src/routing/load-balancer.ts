@@ -110,7 +110,7 @@ export function findUsableReplica({ candidates, policy }: RouterView, nowMs: num
   return null;
 }
 
-/** Returns the usable replica that has replayed the most WAL, the least busy of equal ones, or null if there is none. */
+/** Returns the usable replica that has replayed the most WAL, the least busy of equal ones, or null. */
 export function pickMostAdvancedReplica({ candidates, policy }: RouterView, nowMs: number): ReplicaState | null {
   const usable = candidates.filter(each => isReplicaUsable(each, STRONG_CONSISTENCY, nowMs, policy.balance));
   return usable.sort((a, b) => compareReplayPositions(b, a) || a.inFlight - b.inFlight)[0] ?? null;

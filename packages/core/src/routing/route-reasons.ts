@@ -208,6 +208,9 @@ const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
 /** True if a read that goes to the primary for this reason is worth routing again when the primary does not answer. */
 export const isAvoidableReason = ({ code }: RouteReason): boolean => AVOIDABLE_REASONS.has(code);
 
+/** True if the read has gone to a replica that may lack acknowledged commits. */
+export const isUnprovenRead = ({ code }: RouteReason): boolean => code === 'may-be-stale';
+
 /** True if the reason describes one statement's text, and so cannot explain the route of another. */
 export const isReasonOfText = ({ code }: RouteReason): boolean => isClassificationCode(code);
 

@@ -10,8 +10,8 @@ const readUint32 = (offset: string): string =>
 
 /**
  * The body of `understudy.last_record_end(timeline int4, flushed pg_lsn)`, in PL/pgSQL. It returns the end of the last
- * record that ends at or before `flushed`. If the WAL cannot be read, or ends in the unused part of a segment, it returns
- * `flushed`, which is never too low.
+ * record that ends at or before `flushed`. If the WAL cannot be read, or ends in the unused part of a segment, it
+ * returns `flushed`, which is never too low.
  *
  * The offsets are those of XLogPageHeaderData (xlog_internal.h): xlp_info, xlp_pageaddr and xlp_rem_len. Each record
  * begins with its length, at a multiple of 8, and has at least 24 bytes (xlogrecord.h).

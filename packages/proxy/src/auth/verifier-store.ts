@@ -489,7 +489,7 @@ function parseRoleRecord([row]: Rows): RoleRecord | null {
   };
 }
 
-/** What concerns the role in every database is a fact of its own, so that a login to another database cannot undo it. */
+/** The role's password and attributes are a fact of their own, so that they also hold for logins to other databases. */
 const listRoleFacts = (user: string, database: string, [row]: Rows, role: RoleRecord | null): readonly RoleFact[] => [
   toRoleFact(['role', user], [row?.[0], role && getRoleAttributes(role.login)]),
   toRoleFact(['login', user, database], [role?.login.signature]),

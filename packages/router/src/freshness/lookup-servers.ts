@@ -1,5 +1,5 @@
-// Chooses the servers for the router's own lookups of roles and catalogs. A lookup must see every acknowledged commit, as
-// a `strong` read does. It runs on the primary, and during an outage on a replica that has reached a quorum's floor.
+// Chooses the servers for the router's own lookups of roles and catalogs. A lookup must see every acknowledged commit,
+// as a `strong` read does. It runs on the primary, and during an outage on a replica that has reached a quorum's floor.
 
 import { performance } from 'node:perf_hooks';
 import {

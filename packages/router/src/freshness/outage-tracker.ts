@@ -95,8 +95,6 @@ export class OutageTracker {
 
   async #readWhileWanted(): Promise<void> {
     this.#isReading = true;
-    // Reads that begin in this turn of the event loop share the first quorum read.
-    await null;
     while (this.#isReadWanted && this.outage !== null) {
       this.#isReadWanted = false;
       const [probeId, startedAtMs] = [recordProbeSent(this.#owner.probes), performance.now()];

@@ -4,7 +4,7 @@
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { describeRouteReason, MIN_UPLOAD_BYTES, recordDuration } from '@understudy/core/routing';
+import { describeRouteReason, isUnprovenRead, MIN_UPLOAD_BYTES, recordDuration } from '@understudy/core/routing';
 import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -159,7 +159,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         const heldSinceMs = request.progress.endHold();
         if (heldSinceMs !== null) recordDuration(context.stats.holds, performance.now() - heldSinceMs);
         if (request.destination === 'replica' && state.isTransactionWritable) {
-          if (reason.code === 'may-be-stale') state.transaction?.recordStaleRead();
+          if (isUnprovenRead(reason)) state.transaction?.recordStaleRead();
           const replica = context.positions.getReplicaRun(member);
           if (replica !== null)
             state.transaction?.recordReplicaRead(
