@@ -26,6 +26,7 @@ export * from './postgres-settings.ts';
 export * from './proxy-roster.ts';
 export * from './replication-slot.ts';
 export * from './rule.ts';
+export * from './sequence-advance.ts';
 export * from './server-report.ts';
 export * from './settings.ts';
 export * from './software.ts';

@@ -40,7 +40,15 @@ export interface QuorumRule extends CommitQuorum {
   readonly before: readonly CommitQuorum[];
   /** Present while the cohort may lack acknowledged commits. See `failover/replication/protection.ts`. */
   readonly protectionGap?: ProtectionGap | undefined;
+  /** Read it with `getDueSequenceAdvance`. It names its term, because a rule may be derived from an earlier one. */
+  readonly sequenceAdvance?: { readonly term: number; readonly scope: SequenceAdvanceScope } | undefined;
 }
+
+/**
+ * The sequences that a new primary advances: `all`, or, if it has all WAL of its predecessor, only those that were
+ * `copied` from a server that was drawing values from them.
+ */
+export type SequenceAdvanceScope = 'all' | 'copied';
 
 /** A period in which a server ran with settings under which a commit is acknowledged too early. */
 interface ProtectionGap {

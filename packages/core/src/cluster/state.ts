@@ -14,6 +14,7 @@ import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
 import type { SlotHandover } from './replication-slot.ts';
 import type { QuorumRule } from './rule.ts';
+import type { AgentXids, SequenceAdvanceProgress } from './sequence-advance.ts';
 import type { ServerReport } from './server-report.ts';
 import type { SourceClusterReport, StandbyClusterSpec } from './standby.ts';
 import { type WalPositionJson } from './timeline.ts';
@@ -53,6 +54,8 @@ export interface TermProposal {
   readonly noticedMs: number;
   /** Why the term was proposed, as a clause for operators. Absent if no election is held, as at bootstrap. */
   readonly cause?: string | undefined;
+  /** In a switchover: the last WAL record of the old primary, if that has shut down cleanly. */
+  readonly shutdownCheckpoint?: { readonly timeline: number; readonly lsn: string } | undefined;
 }
 
 /**
@@ -346,10 +349,17 @@ export interface MemberReport {
    */
   readonly xidBoundary?: string | null;
   /**
-   * On a promoted primary: a transaction ID (xid8, in decimal) above those of the agent's own work after the promotion,
-   * read before routers could use the server. Null or absent if unknown.
+   * On a promoted primary: a transaction ID (xid8, in decimal) below which only the agent has had transactions since
+   * the promotion. It can grow while the agent advances the sequences. Null or absent if unknown.
    */
   readonly firstOpenXid?: string | null;
+  /** On a promoted primary, during the advance of its sequences and for a while after it. */
+  readonly agentXids?: AgentXids;
+  /**
+   * Set while the primary may be used in `term`, except to write to a database whose sequences are not advanced yet.
+   * `openTerm` stays null meanwhile, up to a time limit, so that routers of older versions wait for all databases.
+   */
+  readonly sequenceAdvance?: SequenceAdvanceProgress & { readonly term: number };
   /**
    * Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent
    * otherwise, or if unknown.
@@ -421,6 +431,10 @@ export interface MemberReport {
   /** Set by the receiver on the result of `createUnreadableReport`. */
   readonly isUnreadable?: true;
 }
+
+/** Returns the term in which routers may use the report's server as the primary, or null if there is none. */
+export const getConfirmedTerm = (report: MemberReport): number | null =>
+  report.openTerm ?? report.sequenceAdvance?.term ?? null;
 
 /**
  * Returns what an agent gets in place of a report that does not fit the schema. That report has renewed its sender's

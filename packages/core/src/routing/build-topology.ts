@@ -12,6 +12,7 @@ import {
   type ClusterState,
   findForkPoint,
   formatSourceHosts,
+  getConfirmedTerm,
   isElectable,
   isStoppedForUpgrade,
   isWalAncestor,
@@ -75,6 +76,8 @@ export function buildTopology(
     ...(state.history.at(-1)?.trigger === 'upgrade' ? { xidBoundary: XID_BOUNDARY_OF_UPGRADE } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.firstOpenXid ? { firstOpenXid: report.firstOpenXid } : {}),
+    ...(report?.agentXids ? { agentXids: report.agentXids } : {}),
+    ...(report?.sequenceAdvance ? { sequenceAdvance: report.sequenceAdvance } : {}),
     ...(state.crashRestart ? { crashRestart: state.crashRestart } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'
@@ -233,7 +236,8 @@ function computePrimaryState(
     };
   }
   const routablePrimary = toRoutableServer(state, rule.primary, server.timeline);
-  if (!rule.established || report.openTerm !== rule.term) return { kind: 'unconfirmed', server: routablePrimary };
+  if (!rule.established || getConfirmedTerm(report) !== rule.term)
+    return { kind: 'unconfirmed', server: routablePrimary };
   const intent = findOperationRequiringDrain(state);
   if (intent !== null && intent.fromTerm === rule.term && drainDeadline?.intentId === intent.id) {
     return { kind: 'draining', server: routablePrimary, drainUntilMs: drainDeadline.untilMs };

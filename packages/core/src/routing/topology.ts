@@ -3,6 +3,7 @@
 
 import type { Lsn } from '../cluster/lsn.ts';
 import type { MemberId } from '../cluster/member.ts';
+import type { AgentXids, SequenceAdvanceProgress } from '../cluster/sequence-advance.ts';
 import { type CancelledReaders, type CrashRestart, type PrimaryRestart } from '../cluster/state.ts';
 import type { IdentifiedAddress } from './address.ts';
 
@@ -109,6 +110,10 @@ export interface Topology {
    * if unknown.
    */
   readonly firstOpenXid?: string;
+  /** The transactions with which the agent has advanced the sequences of a recently promoted primary. */
+  readonly agentXids?: AgentXids;
+  /** Set while writes must wait, unless their database is ready. */
+  readonly sequenceAdvance?: SequenceAdvanceProgress;
   /** The last time that a crashed primary was restarted in place, in this or an earlier term. */
   readonly crashRestart?: CrashRestart;
   /**

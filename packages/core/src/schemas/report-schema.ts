@@ -179,6 +179,11 @@ const schema = objectOf<MemberReport>({
   openLsn: lsn.nullish(),
   xidBoundary: xid.nullish(),
   firstOpenXid: xid.nullish(),
+  agentXids: objectOf<Field<'agentXids'>>({
+    ranges: z.array(z.tuple([xid, xid])),
+    incompleteFrom: xid.optional(),
+  }).optional(),
+  sequenceAdvance: objectOf<Field<'sequenceAdvance'>>({ term: count, readyDatabases: texts }).optional(),
   restart: objectOf<Field<'restart'>>({ before: count, xidBoundary: xid }).nullish(),
   openTerm: count.nullable(),
   source: source.nullish(),

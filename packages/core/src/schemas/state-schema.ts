@@ -102,7 +102,15 @@ const schema = z.looseObject({
   systemId: z.string().regex(/^\d+$/).nullable(),
   creation: z.looseObject({ initdb: z.boolean(), members: z.number().int().positive() }).optional(),
   proposal: z
-    .looseObject({ term, by: memberId, trigger, atMs: z.number(), noticedMs: z.number(), cause: z.string().optional() })
+    .looseObject({
+      term,
+      by: memberId,
+      trigger,
+      atMs: z.number(),
+      noticedMs: z.number(),
+      cause: z.string().optional(),
+      shutdownCheckpoint: z.looseObject({ timeline: term, lsn: lsnText }).optional(),
+    })
     .nullable(),
   standby: standby.nullable().optional(),
   rule: z
@@ -111,6 +119,8 @@ const schema = z.looseObject({
       timeline: term,
       established: z.boolean(),
       protectionGap: z.looseObject({ settings: z.string(), endLsn: z.string().optional() }).optional(),
+      // The widest scope stands in for that of a newer version.
+      sequenceAdvance: z.looseObject({ term, scope: z.enum(['all', 'copied']).catch('all') }).optional(),
       before: z.array(z.looseObject(commitQuorumShape).refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)),
     })
     .refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)

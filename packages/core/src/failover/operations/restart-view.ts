@@ -5,7 +5,12 @@
 // which are called the cohort. The rule is `established` once the last failover has completed.
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
-import { hasOtherCollations, lacksLibraryOfPrimary, parseAnyApplicationName } from '../../cluster/index.ts';
+import {
+  getConfirmedTerm,
+  hasOtherCollations,
+  lacksLibraryOfPrimary,
+  parseAnyApplicationName,
+} from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -50,7 +55,8 @@ export function isAcceptingWrites(state: ClusterState, rule: QuorumRule, report:
   return (
     rule.established &&
     !isElectionInProgress(state) &&
-    report?.openTerm === rule.term &&
+    report !== undefined &&
+    getConfirmedTerm(report) === rule.term &&
     getActivePrimary(report, rule) !== null
   );
 }
