@@ -37,6 +37,7 @@ import type { StatementSampler } from './stats/statement-sampler.ts';
 import { PrimaryDrain } from './topology/primary-drain.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import { ReplayGate } from './topology/replay-gate.ts';
+import { SequenceGate } from './topology/sequence-gate.ts';
 import type { SharedReplays } from './topology/shared-replays.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
@@ -154,6 +155,7 @@ export class Router {
       topologyTracker,
       connections,
       replayGate,
+      sequenceGate: new SequenceGate(topologyTracker, options, connections),
       primaryDrain: new PrimaryDrain(topologyTracker, this.#sessions, queryServer),
       timer,
       positions,
@@ -253,6 +255,7 @@ export class Router {
     this.#primaryStops.stop();
     topologyTracker.stop();
     this.context.replayGate.stop();
+    this.context.sequenceGate.stop();
     this.context.primaryDrain.stop();
     positions.stop();
     databases.stop();
@@ -274,6 +277,7 @@ export class Router {
   #applyTopology(): void {
     const { topologyTracker, positions, pools, connections, databases } = this.context;
     this.context.replayGate.onTopology();
+    this.context.sequenceGate.onTopology();
     databases.onTopology();
     positions.onTopology(topologyTracker.topology);
     pools.onTopology(topologyTracker.topology);

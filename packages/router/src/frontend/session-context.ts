@@ -23,6 +23,7 @@ import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
 import type { PrimaryDrain } from '../topology/primary-drain.ts';
 import type { ReplayGate } from '../topology/replay-gate.ts';
+import type { SequenceGate } from '../topology/sequence-gate.ts';
 import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { GarbageCollector } from './garbage-collector.ts';
@@ -75,6 +76,7 @@ export interface SessionContext {
   readonly topologyTracker: Readonly<TopologyTracker>;
   readonly connections: ConnectionRegistry;
   readonly replayGate: ReplayGate;
+  readonly sequenceGate: SequenceGate;
   readonly primaryDrain: PrimaryDrain;
   readonly timer: BackgroundTimer;
   readonly positions: Readonly<PositionTracker>;

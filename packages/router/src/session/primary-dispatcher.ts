@@ -36,10 +36,20 @@ import type { SessionCheckout } from './checkout.ts';
 import { prepareClientSignal } from './client-signals.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
+import { SequenceWait } from './sequence-wait.ts';
 import { StandbyFeedbackWait } from './standby-feedback.ts';
 
 type Components = SessionComponents<
-  'context' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends' | 'responder' | 'snapshots' | 'earlyBegin'
+  | 'context'
+  | 'database'
+  | 'client'
+  | 'state'
+  | 'queue'
+  | 'inFlight'
+  | 'backends'
+  | 'responder'
+  | 'snapshots'
+  | 'earlyBegin'
 >;
 
 /** An outage is noticed about this long after it began, so a read has not necessarily run during that time. */
@@ -57,6 +67,7 @@ export class PrimaryDispatcher {
   #lastTransaction: PrimaryTransaction | null = null;
   /** The progress of the last request that was dispatched here, if a replica might serve that request. */
   #avoidable: RequestProgress | null = null;
+  #sequenceWait: SequenceWait | null = null;
 
   constructor(
     components: Components,
@@ -176,6 +187,12 @@ export class PrimaryDispatcher {
             this.#waiter.abortStatement(request, transactionLostError(transaction.reasonToRefuseWrites)),
           )
         : 'blocked';
+    const { sequenceAdvance, term, primary } = context.topologyTracker.topology;
+    if (sequenceAdvance !== undefined && (server !== null || primary.kind === 'draining')) {
+      if (this.#sequenceWait?.term !== term)
+        this.#sequenceWait = new SequenceWait(this.#components, this.#waiter, term);
+      if (this.#sequenceWait.beforeRequest(plan) !== null) return 'blocked';
+    }
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);

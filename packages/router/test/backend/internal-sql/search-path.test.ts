@@ -30,6 +30,7 @@ const WITH_FIXED_PATH = [
   'router/src/continuity/replay-locks.ts',
   'router/src/session/replica-read-monitor.ts',
   'router/src/topology/replay-gate.ts',
+  'router/src/topology/sequence-gate.ts',
 ];
 /** These files describe or recognize SQL, and send none. */
 const WITHOUT_QUERIES = ['core/src/failover/', 'sql/src/statement/reasons.ts', 'router/src/state/local-commands.ts'];
