@@ -120,9 +120,9 @@ export interface LockFindings {
   readonly locks: readonly (readonly [type: string, mode: string])[];
   /** The first ID that a client could get after the transaction had lost its locks. Null if unknown. */
   readonly firstXidAfterLoss: string | null;
-  /** One more than the highest ID of a transaction that has ended (pg_snapshot_xmax). */
+  /** One more than the highest ID of a transaction that has ended (pg_snapshot_xmax), not counting the agent's. */
   readonly xmax: string;
-  /** True if a transaction with an ID is open that is none of this router's replays. */
+  /** True if a transaction with an ID is open that is neither the agent's nor one of this router's replays. */
   readonly hasOtherWriters: boolean;
   /** True if the replay inserted sequence values that the lost server had generated. */
   readonly hasReusedSequenceValues: boolean;
