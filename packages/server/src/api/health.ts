@@ -103,10 +103,16 @@ function passesCheck(
 
 /**
  * True if the member is the primary and accepts writes. A newly promoted primary accepts no writes until enough
- * standbys have caught up. During that time, the cluster's overall health (`verdict`) is `no-primary`.
+ * standbys have caught up. During that time, the cluster's overall health (`verdict`) is `no-primary`. A load
+ * balancer's clients bypass the router, so they must also wait for the sequences of all databases.
  */
 function isWritablePrimary(status: StatusDocument, member: MemberStatus): boolean {
-  return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
+  return (
+    status.verdict !== 'no-primary' &&
+    !status.advancesSequences &&
+    member.role === 'primary' &&
+    member.id === status.primary
+  );
 }
 
 function isWithinLagLimit(member: MemberStatus, maxLagBytes: number | null): boolean {
@@ -115,7 +121,7 @@ function isWithinLagLimit(member: MemberStatus, maxLagBytes: number | null): boo
 
 function describeFailure(status: StatusDocument, member: MemberStatus): string {
   const activity = member.detail ?? member.state;
-  if (member.role === 'primary' && status.verdict === 'no-primary') return status.summary;
+  if (member.role === 'primary' && (status.verdict === 'no-primary' || status.advancesSequences)) return status.summary;
   if (member.applyDelayMs !== undefined)
     return `${member.id} is a delayed replica (${formatDuration(member.applyDelayMs)})`;
   const lag = member.lagBytes === null ? '' : `, ${member.lagBytes} bytes behind`;

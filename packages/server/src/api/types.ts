@@ -62,6 +62,8 @@ export interface StatusDocument {
   readonly primary: MemberId | null;
   /** Since when, and why, `primary` has its role. `restartedAtMs` is the last restart of its PostgreSQL since then. */
   readonly primarySince?: (PrimaryChange & { readonly restartedAtMs: number | null }) | undefined;
+  /** Present while clients that bypass the routers should wait for a new primary to advance its sequences. */
+  readonly advancesSequences?: true | undefined;
   readonly paused: boolean;
   readonly durability: {
     readonly mode: 'quorum' | 'async';

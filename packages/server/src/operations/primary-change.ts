@@ -117,8 +117,9 @@ export class PrimaryChanger {
     );
     if (outcome?.kind === 'intent-refused') throw new UnderstudyError('intent-refused', { why: outcome.message });
     // The event may arrive before the state, which then still names the old primary.
-    const isOpen = ({ primary, term, verdict }: StatusDocument): boolean =>
-      (term ?? 0) > fromTerm && primary !== null && verdict !== 'no-primary';
+    // What follows the command may bypass the router, as the return to UNLOGGED does, so it waits for all sequences.
+    const isOpen = ({ primary, term, verdict, advancesSequences }: StatusDocument): boolean =>
+      (term ?? 0) > fromTerm && primary !== null && verdict !== 'no-primary' && !advancesSequences;
     await context.waitUntil(() => isOpen(context.status), 'The opening of the new primary for writes', timeoutMs);
     const { primary, term } = context.status;
     const message = `The ${request.kind} is complete: ${primary} is the primary.`;

@@ -72,7 +72,8 @@ export async function promoteStandbyCluster(
     },
     `An operator promoted this standby cluster: it stops replicating from its source, and will accept writes. ${details.join(' ')}`,
   );
-  const acceptsWrites = ({ primary, verdict }: StatusDocument): boolean => primary !== null && verdict !== 'no-primary';
+  const acceptsWrites = ({ primary, verdict, advancesSequences }: StatusDocument): boolean =>
+    primary !== null && verdict !== 'no-primary' && !advancesSequences;
   await context.waitUntil(() => acceptsWrites(context.status), 'The opening of the new primary for writes', timeoutMs);
   const { primary, term, members } = context.status;
   const timeline = members.find(({ id }) => id === primary)?.timeline ?? context.state.rule?.timeline;

@@ -82,7 +82,8 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const unhealthyMembers = members.filter(member => !isMemberHealthy(inputs, member));
   const areWritesBlocked = lacksSynchronousStandbys(inputs, members);
   const protectionDoubt = hasSyncReplication ? findProtectionDoubt(inputs, members) : null;
-  const exceptions = inputs.reports.get(state.rule?.primary ?? '')?.report.unsafeCommitDefaults;
+  const primaryReport = inputs.reports.get(state.rule?.primary ?? '')?.report;
+  const exceptions = primaryReport?.unsafeCommitDefaults;
   const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt, exceptions };
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = listOtherAlarms(inputs, members);
@@ -105,6 +106,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
     term: state.rule?.term ?? 0,
     primary: primaryId,
     ...buildPrimarySince(inputs, primaryId),
+    ...(topology.sequenceAdvance && primaryReport?.openTerm === null && { advancesSequences: true as const }),
     paused: state.paused !== null,
     durability: {
       mode: state.durability.mode,
@@ -225,7 +227,7 @@ function computeClusterHealth(
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
   if (hasLostStoreContact(inputs) || areWritesBlocked || unhealthyMembers.length > 0) return 'degraded';
-  if (protectionDoubt !== null) return 'degraded';
+  if (protectionDoubt !== null || topology.sequenceAdvance) return 'degraded';
   return !wantsSyncReplication || (state.rule?.acks ?? 0) > 0 ? 'healthy' : 'degraded';
 }
 

@@ -69,14 +69,15 @@ function describeCluster(inputs: StatusInputs, facts: SummaryFacts): string {
     return `${primary} is still the primary, and commits. Without etcd there is no failover.`;
   if (topology.primary.kind === 'unconfirmed' && awaitsIndexRebuild(inputs.state, inputs.reports.get(primary)?.report))
     return `No primary: ${primary} is checking or rebuilding its indexes on text, and accepts writes after that.`;
-  if (topology.primary.kind === 'unconfirmed' && inputs.state.rule?.established === false)
-    return `No primary: ${primary} is advancing its sequences or waiting for a synchronous standby to catch up, and accepts writes after that.`;
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} is waiting for a synchronous standby to catch up, and accepts writes after that.`;
   const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;
   const headline = `${primary} is the primary, with ${replicas === 0 ? 'no' : replicas} replica${replicas > 1 ? 's' : ''}`;
   const problems = unhealthyMembers.map(member => `${member.id} is ${describeProblem(inputs, member)}`).join('; ');
-  const prefix = problems === '' ? '' : `${problems}. `;
+  const advance = topology.sequenceAdvance
+    ? `${primary} is advancing its sequences, and a write waits for those of its database. `
+    : '';
+  const prefix = `${problems === '' ? '' : `${problems}. `}${advance}`;
   return areWritesBlocked
     ? `${prefix}${describeBlockedWrites(inputs, primary)}`
     : `${prefix}${headline}; ${describeDurability(inputs, facts)}.`;
