@@ -90,7 +90,11 @@ export async function failOverTo(
   // status of an in-doubt commit stays unknown.
   await until('the end of replay', async () => (await sql(next, HAS_REPLAYED_ALL)).length);
   const { timeline, switchLsn, xidBoundary } = await next.server.promote(null, AbortSignal.timeout(60_000));
-  await advanceSequences(next.server.endpoint, { timeoutMs: 60_000, signal: new AbortController().signal });
+  await advanceSequences(next.server.endpoint, {
+    scope: 'all',
+    timeoutMs: 60_000,
+    signal: new AbortController().signal,
+  });
   const slot = `slot_${other.id}`;
   await next.server.ensureSlot(slot, 60_000);
   await other.server.streamFrom(

@@ -615,7 +615,7 @@ export class Agent {
       openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,
       xidBoundary: server.kind === 'primary' ? this.#localState.xidBoundary : null,
-      firstOpenXid: server.kind === 'primary' ? this.#localState.firstOpenXid : null,
+      ...(server.kind === 'primary' ? this.#localState.sequenceReportFields : { firstOpenXid: null }),
       restart: server.kind === 'primary' ? this.#localState.restart : null,
       ...(sourceReport === null ? {} : { source: sourceReport }),
       ...this.#transitionEvents.reportFields,

@@ -257,6 +257,8 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.diskFullForMs !== undefined,
     startedAtMs,
     report.restart?.before,
+    report.sequenceAdvance?.readyDatabases.length,
+    report.agentXids?.incompleteFrom,
     pendingRestart?.join(),
     report.rolledBack?.names.join(),
     report.settingsVersion,

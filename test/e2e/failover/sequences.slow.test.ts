@@ -3,7 +3,7 @@
 
 import pg from 'pg';
 import { afterEach, expect, it } from 'vitest';
-import { TestCluster } from '../../support/cluster.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { signalAll } from '../../support/freeze.ts';
 import { until } from '../../support/wait.ts';
 
@@ -14,13 +14,19 @@ let cluster: TestCluster;
 
 afterEach(() => cluster?.destroy());
 
-/** Runs statements through the router, or on the server with this port. Returns the first row of the last one. */
-async function query(database: string, text: string, port?: number): Promise<Record<string, string> | undefined> {
+/** Connects through the router, or to the server with this port. */
+async function connect(database: string, port?: number): Promise<pg.Client> {
   const url = new URL(cluster.url);
   url.pathname = database;
   if (port !== undefined) url.port = String(port);
   const client = new pg.Client(url.href).on('error', () => undefined);
   await client.connect();
+  return client;
+}
+
+/** Runs statements on a new connection, and returns the first row of the last one. */
+async function query(database: string, text: string, port?: number): Promise<Record<string, string> | undefined> {
+  const client = await connect(database, port);
   try {
     return [await client.query(text)].flat().at(-1)?.rows[0];
   } finally {
@@ -71,21 +77,125 @@ it('G14: an event names what could not be advanced, and the other sequences are 
   expect(events).toContain('public.tiny in database postgres: it has too few values left');
 });
 
-it('G18: an agent that crashes while it advances the sequences leaves the work to its successor', async () => {
-  cluster = await TestCluster.start({ replicas: 1, postgres: { max_prepared_transactions: '2' } });
-  const { members } = await cluster.waitUntilHealthy();
-  const [primary, replica] = ['primary', 'replica'].map(role => members.find(member => member.role === role)!);
-  await query('postgres', 'CREATE DATABASE shop');
-  await query('shop', USED_SEQUENCE, primary!.port);
-  // The agent's query reads this view. A lock on pg_sequence would also block this test's logins.
-  await query('shop', "BEGIN; LOCK pg_locks; PREPARE TRANSACTION 'blocker'", primary!.port);
+const AGENT_WAITS = `SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
+  WHERE NOT granted AND relation = 'pg_locks'::regclass AND query LIKE '%seqrelid%'`;
 
-  signalAll([primary!.postmasterPid!], 'SIGKILL');
-  const waits = `SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
-    WHERE NOT granted AND relation = 'pg_locks'::regclass AND query LIKE '%seqrelid%'`;
-  await until('the agent waits for the lock', () => query('postgres', waits, replica!.port));
-  signalAll([replica!.agentPid!], 'SIGKILL');
-  await query('shop', "ROLLBACK PREPARED 'blocker'", replica!.port);
+/** Starts a cluster in which the advance of the database `shop` will wait for a prepared transaction. */
+async function startWithBlockedShop(replicas = 1): Promise<void> {
+  cluster = await TestCluster.start({ replicas, postgres: { max_prepared_transactions: '2' } });
+  const { port } = primaryOf(await cluster.waitUntilHealthy());
+  await query('postgres', 'CREATE DATABASE shop');
+  await query('postgres', `CREATE TABLE posts (id serial PRIMARY KEY); ${USED_SEQUENCE}`);
+  await query('shop', `CREATE TABLE items AS SELECT 7 AS id; ${USED_SEQUENCE}`, port);
+  // The agent's query reads this view. A lock on pg_sequence would also block this test's logins.
+  await query('shop', "BEGIN; LOCK pg_locks; PREPARE TRANSACTION 'blocker'", port);
+}
+
+/** Returns the primary of a term after this one, once its agent waits in `shop`. */
+async function awaitBlockedPrimary(afterTerm: number | null) {
+  const isOpen = ({ term, verdict }: { term: number | null; verdict: string }) =>
+    term !== afterTerm && verdict !== 'no-primary';
+  const primary = primaryOf(await cluster.waitForStatus('a new primary', isOpen));
+  await until('the agent waits for the lock', () => query('postgres', AGENT_WAITS, primary.port), 4_000);
+  return primary;
+}
+
+async function failOverWithBlockedShop() {
+  const status = await cluster.waitUntilHealthy();
+  signalAll([primaryOf(status).postmasterPid!], 'SIGKILL');
+  return await awaitBlockedPrimary(status.term);
+}
+
+const unblockShop = (port: number) => query('shop', "ROLLBACK PREPARED 'blocker'", port);
+
+it('G5: only writes to a database that is not advanced wait, and direct clients behind a load balancer', async () => {
+  await startWithBlockedShop();
+  const { port } = await failOverWithBlockedShop();
+
+  const held = nextValue('shop');
+  expect(await nextValue('postgres')).toBeGreaterThan(LAST_UNSAFE_VALUE);
+  expect(await query('shop', 'SELECT id FROM items')).toEqual({ id: 7 });
+  expect(await query('shop', 'SET understudy.route = "primary"; SELECT 1 AS id')).toEqual({ id: 1 });
+  expect((await fetch(`http://127.0.0.1:${cluster.httpPort}/primary`)).status).toBe(503);
+  expect((await cluster.status()).verdict).toBe('degraded');
+  expect(await query('postgres', AGENT_WAITS, port)).toBeDefined();
+  await unblockShop(port);
+
+  expect(await held).toBeGreaterThan(LAST_UNSAFE_VALUE);
+  expect(await warnings()).toEqual([]);
+});
+
+it('G9: a transaction with row locks continues although the agent commits in other databases meanwhile', async () => {
+  cluster = await TestCluster.start({ replicas: 1 });
+  const databases = Array.from({ length: 40 }, (_, i) => `shop${i}`);
+  for (const database of databases) await query('postgres', `CREATE DATABASE ${database} STRATEGY file_copy`);
+  const clients: pg.Client[] = [];
+  for (const database of ['shop0', 'shop20', 'shop39']) {
+    await query(database, 'CREATE TABLE posts (id serial PRIMARY KEY, title text)');
+    clients.push(await connect(database));
+  }
+  await cluster.waitUntilHealthy();
+  for (const client of clients) {
+    await client.query('SELECT FROM posts');
+    await client.query('BEGIN');
+    await client.query("INSERT INTO posts (title) VALUES ('first') RETURNING id");
+  }
+
+  await cluster.killPrimary();
+
+  await Promise.all(clients.map(client => client.query("UPDATE posts SET title = 'second' WHERE id = 1")));
+  for (const client of clients) {
+    await client.query('COMMIT');
+    expect((await client.query('SELECT * FROM posts')).rows).toEqual([{ id: 1, title: 'second' }]);
+    await client.end();
+  }
+});
+
+it('G18: an agent that crashes while it advances the sequences leaves the work to its successor', async () => {
+  await startWithBlockedShop();
+  const { agentPid, port } = await failOverWithBlockedShop();
+  signalAll([agentPid!], 'SIGKILL');
+  await unblockShop(port);
 
   expect(await nextValue('shop')).toBeGreaterThan(LAST_UNSAFE_VALUE);
+});
+
+it('G18: a second failover during the advance leaves it to the next primary', async () => {
+  await startWithBlockedShop(2);
+  const { postmasterPid } = await failOverWithBlockedShop();
+  const { term } = await cluster.status();
+  const held = nextValue('shop');
+
+  signalAll([postmasterPid!], 'SIGKILL');
+  await unblockShop((await awaitBlockedPrimary(term)).port);
+
+  expect(await held).toBeGreaterThan(LAST_UNSAFE_VALUE);
+});
+
+it('G18: a switchover leaves an unfinished advance to the next primary', async () => {
+  await startWithBlockedShop(2);
+  await failOverWithBlockedShop();
+  const { term } = await cluster.status();
+
+  const switchover = cluster.command('switchover', '--yes');
+  await unblockShop((await awaitBlockedPrimary(term)).port);
+
+  expect((await switchover).code).toBe(0);
+  expect(await nextValue('shop')).toBeGreaterThan(LAST_UNSAFE_VALUE);
+  expect(await warnings()).toEqual([]);
+});
+
+it('G10: a clean switchover advances only the sequences that a copy of a database has left without WAL', async () => {
+  cluster = await TestCluster.start({ replicas: 1 });
+  await query('postgres', 'CREATE DATABASE original');
+  await query('original', USED_SEQUENCE);
+  await query('postgres', 'CREATE DATABASE copy TEMPLATE original');
+  const drawn = await nextValue('copy');
+  await query('postgres', "CREATE SEQUENCE ids; CREATE SEQUENCE seeded; SELECT setval('seeded', 500)");
+  await cluster.waitUntilHealthy();
+
+  expect((await cluster.command('switchover', '--yes')).code).toBe(0);
+
+  expect(await query('postgres', "SELECT nextval('ids') AS a, nextval('seeded') AS b")).toEqual({ a: '1', b: '501' });
+  expect(await nextValue('copy')).toBeGreaterThan(drawn);
 });

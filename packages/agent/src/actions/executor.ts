@@ -11,9 +11,11 @@
 import {
   backoffMs,
   formatErrorWithDetail,
+  getDueSequenceAdvance,
   type MemberOperation,
   parseReplicaApplicationName,
   pick,
+  type SequenceAdvanceScope,
 } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
 import { explainDeniedAccess, isDiskFullError } from '@understudy/os';
@@ -207,6 +209,11 @@ export class ActionExecutor {
     });
   }
 
+  get #dueSequenceAdvance(): SequenceAdvanceScope | null {
+    const rule = this.#context.clusterState()?.rule;
+    return rule ? getDueSequenceAdvance(rule) : null;
+  }
+
   get #callTimeoutMs(): number {
     return SETTINGS_TIMEOUT_MS * this.#timeoutFactor;
   }
@@ -248,6 +255,7 @@ export class ActionExecutor {
         return;
       }
       case 'shutdown':
+        this.#context.localState.sequenceAdvance?.abort();
         await server.stop(action.timeoutMs);
         return;
       case 'clone':
@@ -340,14 +348,14 @@ export class ActionExecutor {
    * that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the
    * standbys.
    *
-   * If the server was restarted, this method also starts `#recordRestartBoundary` in the background. If the term is
-   * not established, the sequences may not have been advanced before a restart of the server or the agent.
+   * If the server was restarted, this method also starts `#recordRestartBoundary` in the background. An advance of the
+   * sequences that a restart of the server or the agent has interrupted starts again.
    */
   #beginPrimaryConfirmation(term: number): void {
-    const { monitor, localState, clusterState } = this.#context;
+    const { monitor, localState } = this.#context;
     const observation = monitor.observation;
-    if (clusterState()?.rule?.established === false)
-      localState.sequenceAdvance ??= new SequenceAdvance(this.#context, Promise.resolve());
+    const scope = this.#dueSequenceAdvance;
+    if (scope !== null) localState.sequenceAdvance ??= new SequenceAdvance(this.#context, scope, Promise.resolve());
     if (observation?.kind === 'primary') localState.recordStartupBarrier(term, observation.flushLsn, Date.now());
     if (localState.previousPostmasterStartedAtMs !== null)
       void this.#recordRestartBoundary(localState.previousPostmasterStartedAtMs);
@@ -392,7 +400,7 @@ export class ActionExecutor {
     if (dropIfLeftOver) await dropSlotsBeforePromotion(this.#context, dropIfLeftOver);
     await promotionMarker.write(term);
     const promoted = server.promote(timeline, signal);
-    localState.recordPromotion(new SequenceAdvance(this.#context, promoted));
+    localState.recordPromotion(new SequenceAdvance(this.#context, this.#dueSequenceAdvance ?? 'all', promoted));
     try {
       // The slots are advanced first, because a consumer cannot use a slot while it is being advanced. A failure only
       // means that a consumer receives some changes twice.

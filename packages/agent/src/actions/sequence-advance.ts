@@ -1,17 +1,27 @@
-// Advances the sequences of an elected primary while its replicas connect, and reports whatever was left out.
+// Advances the sequences of an elected primary, and reports the progress and whatever was left out.
 //
-// The term (election epoch) is not established before this work has ended, so routers cannot use the primary yet. An
-// agent that finds a term that is not established does the work again, which covers a crash of the agent or the server.
+// Routers use the primary meanwhile, but hold the writes to a database that is not ready. The rule records the work
+// until it has finished, so that it is done again after a crash of the agent or the server, or by the next primary.
 
-import { formatDuration } from '@understudy/core/cluster';
+import {
+  type AgentXids,
+  addToXidRanges,
+  formatDuration,
+  type SequenceAdvanceProgress,
+  type SequenceAdvanceScope,
+} from '@understudy/core/cluster';
 import { raceTimeout } from '@understudy/os';
 import { advanceSequences } from '@understudy/postgres/instance';
 import type { ActionContext } from './context.ts';
 
 /** A database is left out if a login or a batch of its sequences takes longer than this. */
 const STEP_TIMEOUT_MS = 10_000;
-/** Clients wait at most this long for the sequences, which is less than the default of `proxy.holdTimeoutMs`. */
+/** Clients wait at most this long for one database or for all, which is less than the default `proxy.holdTimeoutMs`. */
 const MAX_WAIT_MS = 20_000;
+/** Limits the size of a report. Only clients' transactions split a range, and replays precede a router's other work. */
+const MAX_XID_RANGES = 64;
+/** The reports show the transaction IDs for this long after the work, for the replays that are late. */
+const XIDS_REPORTED_FOR_MS = 60_000;
 
 type Context = Pick<ActionContext, 'member' | 'server' | 'emit' | 'log' | 'now' | 'wake'>;
 
@@ -19,63 +29,119 @@ type Context = Pick<ActionContext, 'member' | 'server' | 'emit' | 'log' | 'now' 
 export class SequenceAdvance {
   readonly #context: Context;
   readonly #abortController = new AbortController();
+  #state: 'starting' | 'unfinished' | 'finished' = 'starting';
   #isAwaited = true;
-  #firstOpenXid: string | null = null;
+  readonly #maxWaitMs: number;
+  readonly #readyDatabases = new Set<string>();
+  #xids: TransactionIdLog | null = null;
+  #endedAtMs: number | null = null;
   /** Resolves when the work has ended, and never rejects. */
   readonly ended: Promise<void>;
 
-  constructor(context: Context, promotion: Promise<unknown>, maxWaitMs: number = MAX_WAIT_MS) {
+  constructor(
+    context: Context,
+    scope: SequenceAdvanceScope,
+    promotion: Promise<unknown>,
+    maxWaitMs: number = MAX_WAIT_MS,
+  ) {
     this.#context = context;
-    this.ended = this.#run(promotion, maxWaitMs);
+    this.#maxWaitMs = maxWaitMs;
+    this.ended = this.#run(scope, promotion);
   }
 
-  /** True while clients must wait for the work. */
+  /** See `LocalAgentState.sequenceAdvance`. Work that has failed as a whole, or was aborted, stays `unfinished`. */
+  get state(): 'starting' | 'unfinished' | 'finished' {
+    return this.#state;
+  }
+
+  /** True while the clients that cannot ask for their database must wait for all. */
   get isAwaited(): boolean {
     return this.#isAwaited;
   }
 
-  /** See `AdvancedSequences.firstOpenXid`. Null also if the work has not ended while clients were waiting. */
-  get firstOpenXid(): string | null {
-    return this.#firstOpenXid;
+  /** Null once routers need not hold anything for the work. */
+  get progress(): SequenceAdvanceProgress | null {
+    return this.#isAwaited || this.#endedAtMs === null ? { readyDatabases: [...this.#readyDatabases] } : null;
   }
 
+  /** The first transaction ID (xid8, in decimal) since the start of the work that is not known to be one of its own. */
+  get firstOpenXid(): string | null {
+    return this.#xids?.firstOtherXid ?? null;
+  }
+
+  get agentXids(): AgentXids | null {
+    if (this.#xids === null) return null;
+    const { ranges, incompleteFrom, isFull } = this.#xids;
+    if (this.#endedAtMs !== null)
+      return this.#context.now() - this.#endedAtMs < XIDS_REPORTED_FOR_MS ? { ranges } : null;
+    return isFull ? { ranges } : { ranges, incompleteFrom: String(incompleteFrom) };
+  }
+
+  /** Call this only if the server is about to stop, because clients go on waiting. */
   abort(): void {
     this.#abortController.abort();
   }
 
-  async #run(promotion: Promise<unknown>, maxWaitMs: number): Promise<void> {
-    const { member, wake } = this.#context;
-    const work = this.#advance(promotion);
+  async #run(scope: SequenceAdvanceScope, promotion: Promise<unknown>): Promise<void> {
+    const { member, now } = this.#context;
+    const maxWaitMs = this.#maxWaitMs;
+    const work = this.#advance(scope, promotion);
     await promotion.catch(() => this.abort());
-    const result = await raceTimeout(work, maxWaitMs);
-    if (result === null)
+    if ((await raceTimeout(work, maxWaitMs)) === null) {
       this.#warn(
-        `The sequences on ${member} were not all advanced within ${formatDuration(maxWaitMs)}, and clients wait no longer. The work continues.`,
+        `The sequences on ${member} were not all advanced within ${formatDuration(maxWaitMs)}, and clients that bypass the routers wait no longer. The work continues.`,
       );
-    this.#firstOpenXid = result?.firstOpenXid ?? null;
-    this.#isAwaited = false;
-    wake();
-    await work;
+      this.#state = 'unfinished';
+      this.#releaseClients();
+    }
+    this.#state = await work;
+    this.#endedAtMs = now();
+    this.#releaseClients();
   }
 
-  async #advance(promotion: Promise<unknown>): Promise<{ readonly firstOpenXid: string | null }> {
-    const { member, server, log, now } = this.#context;
+  #releaseClients(): void {
+    if (!this.#abortController.signal.aborted) this.#isAwaited = false;
+    this.#context.wake();
+  }
+
+  async #advance(scope: SequenceAdvanceScope, promotion: Promise<unknown>): Promise<'finished' | 'unfinished'> {
+    const { member, server, log, now, wake } = this.#context;
+    const { signal } = this.#abortController;
     const startMs = now();
+    const requestedAtMs = new Map<string, number>();
+    const markReady = (oid: string): void => {
+      this.#readyDatabases.add(oid);
+      wake();
+    };
+    const observer = {
+      onStart: (nextXid: bigint) => {
+        this.#xids = new TransactionIdLog(nextXid);
+        this.#state = 'unfinished';
+        wake();
+      },
+      onTransaction: (xid: Promise<bigint>) => void this.#xids?.record(xid),
+      onReady: markReady,
+      onPending: (oid: string, name: string) => {
+        if (!requestedAtMs.has(oid)) requestedAtMs.set(oid, now());
+        if (this.#readyDatabases.has(oid) || now() - requestedAtMs.get(oid)! < this.#maxWaitMs) return;
+        this.#warn(
+          `The sequences of the database ${name} on ${member} were not advanced within ${formatDuration(this.#maxWaitMs)}, and its clients wait no longer. The work continues.`,
+        );
+        markReady(oid);
+      },
+    };
     try {
-      const options = { timeoutMs: STEP_TIMEOUT_MS, signal: this.#abortController.signal };
-      const { omittedCount, omittedExamples, firstOpenXid } = await advanceSequences(
-        server.endpoint,
-        options,
-        promotion,
-      );
-      log(`the sequences were advanced after ${Math.round(now() - startMs)} ms`);
+      const options = { scope, timeoutMs: STEP_TIMEOUT_MS, signal, observer };
+      const { omittedCount, omittedExamples } = await advanceSequences(server.endpoint, options, promotion);
+      signal.throwIfAborted();
+      log(`the sequences (${scope}) were advanced after ${Math.round(now() - startMs)} ms`);
       const more = omittedCount > omittedExamples.length ? `; and ${omittedCount - omittedExamples.length} more` : '';
       if (omittedCount > 0)
         this.#warn(`Some sequences on ${member} were not advanced (${omittedExamples.join('; ')}${more}).`);
-      return { firstOpenXid };
+      return 'finished';
     } catch (error) {
       this.#warn(`The sequences on ${member} could not be advanced: ${(error as Error).message}.`);
-      return { firstOpenXid: null };
+      return 'unfinished';
     }
   }
 
@@ -85,5 +151,37 @@ export class SequenceAdvance {
       'sequences-not-advanced',
       `${problem} A sequence that was not advanced may repeat values that the old primary handed out last.`,
     );
+  }
+}
+
+/** Collects the IDs of transactions that begin concurrently. See `AgentXids`. */
+class TransactionIdLog {
+  readonly #startXid: bigint;
+  readonly #unanswered = new Set<Promise<bigint>>();
+  ranges: AgentXids['ranges'] = [];
+  incompleteFrom: bigint;
+
+  constructor(startXid: bigint) {
+    this.#startXid = this.incompleteFrom = startXid;
+  }
+
+  get isFull(): boolean {
+    return this.ranges.length >= MAX_XID_RANGES;
+  }
+
+  get firstOtherXid(): string {
+    const [range] = this.ranges;
+    return String(range?.[0] === String(this.#startXid) ? BigInt(range[1]) + 1n : this.#startXid);
+  }
+
+  async record(answer: Promise<bigint>): Promise<void> {
+    this.#unanswered.add(answer);
+    const xid = await answer.catch(() => null);
+    this.#unanswered.delete(answer);
+    if (xid === null || this.isFull) return;
+    this.ranges = addToXidRanges(this.ranges, xid);
+    // Only a transaction that has begun already can have a lower ID.
+    await Promise.allSettled(this.#unanswered);
+    if (xid >= this.incompleteFrom) this.incompleteFrom = xid + 1n;
   }
 }

@@ -9,6 +9,7 @@
 // A term is a numbered period with at most one primary.
 
 import {
+  type AgentXids,
   type ClusterState,
   type Lsn,
   type MemberId,
@@ -17,6 +18,7 @@ import {
   parseAnyApplicationName,
   parseReplicaApplicationName,
   type ReplicationSlot,
+  type SequenceAdvanceProgress,
 } from '@understudy/core/cluster';
 import {
   getActivePrimary,
@@ -30,8 +32,11 @@ import type { ServerObservation } from '@understudy/postgres/instance';
 
 /** See `SequenceAdvance`. */
 interface SequenceAdvanceState {
+  readonly state: LocalAgentState['sequenceAdvance'];
   readonly isAwaited: boolean;
+  readonly progress: SequenceAdvanceProgress | null;
   readonly firstOpenXid: string | null;
+  readonly agentXids: AgentXids | null;
   abort(): void;
 }
 
@@ -238,9 +243,17 @@ export class LocalAgentStateTracker {
     this.#wasPromoted = true;
   }
 
-  /** See `MemberReport.firstOpenXid`. Work that began later cannot tell what has ended since the promotion. */
-  get firstOpenXid(): string | null {
-    return this.#wasPromoted ? (this.sequenceAdvance?.firstOpenXid ?? null) : null;
+  /** The fields of a primary's report on its sequences. */
+  get sequenceReportFields(): Pick<MemberReport, 'firstOpenXid' | 'agentXids' | 'sequenceAdvance'> {
+    const barrier = this.#startupBarrier;
+    const progress = this.sequenceAdvance?.progress;
+    // Work that began later cannot tell what has ended since the promotion.
+    const { firstOpenXid = null, agentXids = null } = (this.#wasPromoted ? this.sequenceAdvance : null) ?? {};
+    return {
+      firstOpenXid,
+      ...(agentXids && { agentXids }),
+      ...(barrier?.confirmed && progress && { sequenceAdvance: { term: barrier.term, ...progress } }),
+    };
   }
 
   /** Returns the time since the last message from the current term's primary. */
@@ -299,10 +312,10 @@ export class LocalAgentStateTracker {
   /**
    * The term for which this primary is confirmed, or null if it is not confirmed yet. A primary is confirmed, and
    * routers may use it, once enough synchronous standbys have flushed the WAL that it had at its promotion or start.
-   * Published as `openTerm` in the member's report.
+   * Also null while clients wait for all its sequences. Published as `openTerm` in the member's report.
    */
   get confirmedTerm(): number | null {
-    return this.#startupBarrier?.confirmed ? this.#startupBarrier.term : null;
+    return this.#startupBarrier?.confirmed && !this.sequenceAdvance?.isAwaited ? this.#startupBarrier.term : null;
   }
 
   /**
@@ -327,7 +340,7 @@ export class LocalAgentStateTracker {
       startedAtMs: this.#startedAtMs,
       leaseRenewalSentAtMs: this.#leaseRenewalSentAtMs,
       startupBarrier: this.#startupBarrier,
-      awaitsSequences: this.sequenceAdvance?.isAwaited ?? false,
+      sequenceAdvance: this.sequenceAdvance?.state,
       appliedSynchronousNames: this.#appliedSynchronousNames,
       observed: {
         proposalAtMs: this.#proposalSeenAtMs,

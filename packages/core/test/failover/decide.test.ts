@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { ClusterState, MemberReport, ServerReport } from '../../src/cluster/index.ts';
+import { getDueSequenceAdvance } from '../../src/cluster/index.ts';
 import { type AgentAction, decideNextActions } from '../../src/failover/index.ts';
 import {
   buildView,
@@ -513,9 +514,35 @@ describe('the winner', () => {
       senders: [{ ...primary().senders[1]!, flushLsn }],
     });
 
-  it('is not established while its sequences are being advanced', () => {
-    const local = { ...opened, awaitsSequences: true };
-    expect(kinds({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local })).toEqual([]);
+  describe('and its sequences', () => {
+    const reports = withWinner(primaryFlushedTo(1100n));
+    const due = (scope: 'all' | 'copied', term = 7) => ({ sequenceAdvance: { term, scope } });
+
+    it("is not established before the agent can tell its transactions from clients'", () => {
+      expect(kinds({ self, reports, state: { rule }, local: { ...opened, sequenceAdvance: 'starting' } })).toEqual([]);
+    });
+
+    it.each([
+      [{}, 'unfinished', due('all')],
+      [due('copied'), 'unfinished', due('copied')],
+      [due('copied', 6), 'unfinished', due('all')],
+      [due('copied'), 'finished', {}],
+    ] as const)('under %j, an advance that is %s leaves %j', (before, sequenceAdvance, after) => {
+      const state = { rule: { ...rule, ...before } };
+      expect(nextState({ self, reports, state, local: { ...opened, sequenceAdvance } }).rule).toEqual({
+        ...rule,
+        established: true,
+        before: [],
+        ...after,
+      });
+    });
+
+    it('keeps the record of the advance until it has finished', () => {
+      const state = { rule: { ...DEFAULT_RULE, ...due('all') } };
+      const parts = { self: 'n1', reports: healthyReports(), state };
+      expect(kinds({ ...parts, local: { sequenceAdvance: 'unfinished' } })).toEqual([]);
+      expect(nextState({ ...parts, local: { sequenceAdvance: 'finished' } }).rule).toEqual(DEFAULT_RULE);
+    });
   });
 
   it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
@@ -846,6 +873,34 @@ describe('operator requests', () => {
       ).toEqual(expected);
     },
   );
+
+  it.each([
+    [true, { shutdownCheckpoint: { timeline: 4, lsn: '0/3E7' } }],
+    [false, {}],
+  ])('a switchover whose shutdown was clean (%s) proposes %j', (cleanShutdown, expected) => {
+    const n1 = { kind: 'stopped', crashed: false, cleanShutdown, timeline: 4, checkpointLsn: 999n } as const;
+    const { proposal } = nextState({
+      self: 'n1',
+      reports: healthyReports({ n1 }),
+      state: { intent: switchover('n3') },
+    });
+    expect({ shutdownCheckpoint: proposal?.shutdownCheckpoint }).toEqual(expected);
+  });
+
+  it.each([
+    ['all WAL', { timeline: 4, lsn: '0/3E7' }, {}, 'copied'],
+    ['no clean shutdown', undefined, {}, 'all'],
+    ['WAL that ends before the checkpoint', { timeline: 4, lsn: '0/3E8' }, {}, 'all'],
+    ['WAL of an earlier timeline', { timeline: 5, lsn: '0/3E7' }, {}, 'all'],
+    ['an unfinished advance', { timeline: 4, lsn: '0/3E7' }, { sequenceAdvance: { term: 7, scope: 'all' } }, 'all'],
+    ['an unfinished check', { timeline: 4, lsn: '0/3E7' }, { sequenceAdvance: { term: 7, scope: 'copied' } }, 'copied'],
+    ['a term that is not established', { timeline: 4, lsn: '0/3E7' }, { established: false }, 'all'],
+  ] as const)('the sequences to advance after a switchover with %s', (_name, shutdownCheckpoint, change, scope) => {
+    const proposal = { ...ELECTION.proposal, trigger: 'switchover', shutdownCheckpoint } as const;
+    const reports = [report('n1', stopped(true), { promisedTerm: 8 }), vote('n2'), vote('n3')];
+    const { rule } = nextState({ self: 'n2', reports, state: { proposal, rule: { ...DEFAULT_RULE, ...change } } });
+    expect([rule?.term, getDueSequenceAdvance(rule!)]).toEqual([8, scope]);
+  });
 
   it('a switchover raises the term once the primary has shut down', () => {
     const next = nextState({

@@ -1,6 +1,8 @@
 // Advances the sequences of a newly promoted primary past the values that the old primary may have handed out last.
 
 import { setMaxListeners } from 'node:events';
+import { SEQUENCE_REQUEST_LOCK_CLASS, type SequenceAdvanceScope } from '@understudy/core/cluster';
+import { WakeSignal } from '@understudy/os';
 import {
   type Endpoint,
   getFirstRow,
@@ -13,6 +15,9 @@ import { XID_BOUNDARY_SQL } from './promote.ts';
 
 /** Each of these databases takes a walsender, and the replicas need some at the same moment. */
 const CONCURRENT_DATABASES = 8;
+/** Databases that no router has asked for leave the other connections, and some CPU time, to those that one has. */
+const BACKGROUND_DATABASES = 4;
+const REQUEST_POLL_MS = 10;
 /** A transaction keeps a lock on each of its sequences, and the server's lock table holds only a few thousand. */
 const SEQUENCES_PER_TRANSACTION = 100;
 /** Bounds the work for one sequence, which any role can define, to a few milliseconds. */
@@ -35,22 +40,35 @@ const DATABASES_SQL = `SELECT oid, datname AS name, datallowconn AS is_open FROM
     AND (datallowconn OR NOT (datistemplate OR datname ~ '^understudy_.*snapshot$'))
   ORDER BY oid`;
 
+const REQUESTED_DATABASES_SQL = `SELECT DISTINCT objid AS oid FROM pg_locks
+  WHERE locktype = 'advisory' AND classid = ${SEQUENCE_REQUEST_LOCK_CLASS} AND objsubid = 2`;
+
 /** Returns a condition that the sequence cannot reach its end while it is advanced from this value. */
 const hasRoomAfter = (value: string): string =>
   `${value} + (2 * seqcache::numeric + ${SEQ_LOG_VALS}) * seqincrement BETWEEN seqmin AND seqmax`;
 
 /**
- * Begins a transaction and lists the next sequences, each with the obstacle that prevents advancing it, if any. A
- * sequence that was never called, or was restarted, shows its position only to nextval. The commit need not wait for
- * replicas, because nextval takes effect without a commit.
+ * Begins a transaction and returns its ID. The commit waits for the local disk, so that finished work survives a crash.
+ * It need not wait for replicas: a failover advances all sequences again, and a clean switchover loses no WAL.
  */
-const buildBatchQuery = (afterOid: string, lockTimeoutMs: number): string => `BEGIN;
-  SET LOCAL synchronous_commit = off; SET LOCAL jit = off; SET LOCAL lock_timeout = ${lockTimeoutMs};
+const buildBeginQuery = (lockTimeoutMs: number): string => `BEGIN;
+  SET LOCAL synchronous_commit = local; SET LOCAL jit = off; SET LOCAL lock_timeout = ${lockTimeoutMs};
+  SELECT pg_current_xact_id() AS xid`;
+
+const LOCKED = 'another transaction has locked it';
+const NOT_CALLED = 'it was never called';
+
+/**
+ * Lists the next sequences, each with the obstacle that prevents advancing it, if any. A sequence that was never
+ * called, or was restarted, shows its position only to nextval.
+ */
+const buildBatchQuery = (afterOid: string, scope: SequenceAdvanceScope): string => `
   SELECT seqrelid AS oid, seqrelid::regclass AS name, CASE
       WHEN seqrelid IN (SELECT relation FROM pg_locks
         WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
           AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))
-        THEN 'another transaction has locked it'
+        THEN '${LOCKED}'
+      WHEN ${scope === 'copied'} AND pg_sequence_last_value(seqrelid) IS NULL THEN '${NOT_CALLED}'
       WHEN seqcache > ${MAX_CACHE} THEN 'its CACHE is above ${MAX_CACHE}'
       WHEN seqcycle THEN NULL
       WHEN NOT (SELECT ${hasRoomAfter('drawn')} FROM coalesce(pg_sequence_last_value(seqrelid),
@@ -63,15 +81,15 @@ const buildBatchQuery = (afterOid: string, lockTimeoutMs: number): string => `BE
   ORDER BY seqrelid`;
 
 /**
- * Advances the sequences, and commits with exactly one transaction ID. The query uses nextval, which unlike setval can
- * never move a sequence backwards while other sessions use it. The call after DISCARD takes a whole CACHE of values, so
- * the number of calls does not grow with the CACHE.
+ * Advances the sequences, and commits. The query uses nextval, which unlike setval can never move a sequence backwards
+ * while other sessions use it. The call after DISCARD takes a whole CACHE of values, so the number of calls does not
+ * grow with the CACHE.
  */
 function buildAdvanceQuery(oids: readonly string[]): string {
   const sequences = `unnest('{${oids.join()}}'::oid[]) sequence`;
   return `SELECT count(nextval(sequence)) FROM ${sequences}, generate_series(1, ${SEQ_LOG_VALS});
     DISCARD SEQUENCES;
-    SELECT count(nextval(sequence)), pg_current_xact_id() FROM ${sequences};
+    SELECT count(nextval(sequence)) FROM ${sequences};
     COMMIT`;
 }
 
@@ -80,28 +98,32 @@ export interface AdvancedSequences {
   readonly omittedCount: number;
   /** The first of those, each with its reason. */
   readonly omittedExamples: readonly string[];
-  /**
-   * The first transaction ID (xid8, in decimal) above those of this work. Null if another transaction may have ended in
-   * the meantime, because the ID would hide that transaction from the routers.
-   */
-  readonly firstOpenXid: string | null;
+}
+
+/** Follows the work while it runs. Transaction IDs are xid8 values. */
+export interface AdvanceObserver {
+  /** Called before the work's first transaction, with the next transaction ID. */
+  onStart(nextXid: bigint): void;
+  /** Called before each transaction of the work gets its ID. The promise rejects if the ID stays unknown. */
+  onTransaction(xid: Promise<bigint>): void;
+  /** Called once for each database that a router has asked for, when the work will not touch it any more. */
+  onReady(databaseOid: string): void;
+  /** Called repeatedly for each database that a router has asked for, until it is ready. */
+  onPending(databaseOid: string, name: string): void;
 }
 
 interface AdvanceOptions {
+  readonly scope: SequenceAdvanceScope;
   /** Limits each login and each query, but not the whole work. */
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
+  readonly observer?: AdvanceObserver;
 }
 
 /** A database or a sequence. */
 type Row = QueryRow<'oid' | 'name'>;
 /** Runs statements, and returns the rows of the last. */
 type Query = (text: string) => Promise<readonly Row[]>;
-
-interface Progress {
-  transactionCount: bigint;
-  omit(description: string): void;
-}
 
 /**
  * Makes each sequence of a new primary skip the values of one WAL record. The old primary may have handed those out
@@ -110,7 +132,7 @@ interface Progress {
  *
  * The work begins when `promotion` resolves, and the first connections are opened before that. A failure in one
  * database does not affect the others, and is part of the result. Throws the promotion's error, the signal's reason,
- * and connection errors if the databases cannot be listed.
+ * and connection errors if the databases cannot be listed or the server has stopped.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
@@ -119,60 +141,123 @@ export async function advanceSequences(
 ): Promise<AdvancedSequences> {
   setMaxListeners(2 * CONCURRENT_DATABASES + 1, options.signal);
   const sessions = new Sessions(endpoint, options);
+  const omittedExamples: string[] = [];
+  let omittedCount = 0;
+  const omit = (description: string): void => {
+    if (++omittedCount <= MAX_EXAMPLES) omittedExamples.push(description);
+  };
+  const advance = async (database: Row): Promise<void> => {
+    const { name } = database;
+    if (database['is_open'] === 't')
+      await sessions
+        .use(database, query => advanceInDatabase(query, name, options, omit))
+        .catch((error: Error) => omit(`database ${name}: ${error.message}`));
+    else if (options.scope === 'all') omit(`database ${name}: it allows no connections`);
+  };
   try {
     await sessions.openEarly();
     await promotion;
-    return await sessions.use(null, query => advanceInAllDatabases(query, sessions, options));
+    await sessions.use(null, async query => {
+      options.observer?.onStart(BigInt(getFirstRow(await query(XID_BOUNDARY_SQL))['xid']!));
+      await visitDatabases(query, advance, options);
+    });
+    // A server that is shutting down ends its walsenders last, but refuses logins at once.
+    if (omittedCount > 0) await sessions.use(null, async () => undefined);
+    return { omittedCount, omittedExamples };
   } finally {
     sessions.closeUnused();
   }
 }
 
-async function advanceInAllDatabases(
+/**
+ * Calls `visit`, which must not reject, once for each database: first for those that routers ask for. That includes
+ * the databases that appear meanwhile, because they may be copies of one that was not visited yet.
+ */
+async function visitDatabases(
   query: Query,
-  sessions: Sessions,
-  { timeoutMs, signal }: AdvanceOptions,
-): Promise<AdvancedSequences> {
-  const omittedExamples: string[] = [];
-  let omittedCount = 0;
-  const progress: Progress = {
-    transactionCount: 0n,
-    omit: description => {
-      if (++omittedCount <= MAX_EXAMPLES) omittedExamples.push(description);
-    },
+  visit: (database: Row) => Promise<void>,
+  { signal, observer }: AdvanceOptions,
+): Promise<void> {
+  const [known, ready] = [new Set<string>(), new Set<string>()];
+  const [waiting, running] = [new Map<string, Row>(), new Map<string, Row>()];
+  const wakeup = new WakeSignal();
+  const start = (database: Row): void => {
+    waiting.delete(database.oid);
+    running.set(database.oid, database);
+    void visit(database).then(() => {
+      running.delete(database.oid);
+      wakeup.notify();
+    });
   };
-  const readBoundary = async (): Promise<bigint> => BigInt(getFirstRow(await query(XID_BOUNDARY_SQL))['xid']!);
-  const before = await readBoundary();
-  // The list is read again, because the promotion replays the remaining WAL, which may create databases.
-  const remaining = (await query(DATABASES_SQL)).values();
-  const work = async (): Promise<void> => {
-    for (const database of remaining) {
-      signal.throwIfAborted();
-      const { name } = database;
-      if (database['is_open'] !== 't') progress.omit(`database ${name}: it allows no connections`);
-      else
-        await sessions
-          .use(database, queryDatabase => advanceInDatabase(queryDatabase, name, timeoutMs, progress))
-          .catch((error: Error) => progress.omit(`database ${name}: ${error.message}`));
+  for (;;) {
+    signal.throwIfAborted();
+    // Without the requests, only the order suffers.
+    const requests = await query(REQUESTED_DATABASES_SQL).catch(() => []);
+    const requested = requests.map(({ oid }) => oid).filter(oid => !ready.has(oid));
+    const wasIdle = waiting.size === 0 && running.size === 0;
+    if (wasIdle || requested.some(oid => !known.has(oid)))
+      for (const database of await query(DATABASES_SQL)) {
+        if (!known.has(database.oid)) waiting.set(database.oid, database);
+        known.add(database.oid);
+      }
+    if (wasIdle && waiting.size === 0) return;
+    for (const oid of requested) {
+      const database = waiting.get(oid) ?? running.get(oid);
+      if (database === undefined) {
+        ready.add(oid);
+        observer?.onReady(oid);
+        continue;
+      }
+      if (waiting.has(oid) && running.size < CONCURRENT_DATABASES) start(database);
+      observer?.onPending(oid, database.name);
     }
-  };
-  await Promise.all(Array.from({ length: CONCURRENT_DATABASES }, work));
-  const after = await readBoundary();
-  const wasAlone = after - before === progress.transactionCount;
-  return { omittedCount, omittedExamples, firstOpenXid: wasAlone ? String(after) : null };
+    for (const database of waiting.values()) {
+      if (running.size >= BACKGROUND_DATABASES) break;
+      start(database);
+    }
+    await wakeup.wait(REQUEST_POLL_MS);
+  }
 }
 
-async function advanceInDatabase(query: Query, database: string, timeoutMs: number, progress: Progress): Promise<void> {
+async function advanceInDatabase(
+  query: Query,
+  database: string,
+  { scope, timeoutMs, observer }: AdvanceOptions,
+  omit: (description: string) => void,
+): Promise<void> {
   for (let afterOid = '0'; ; ) {
     // The server gives up first, because a backend that waits for a lock would not notice the closed connection.
-    const batch = await query(buildBatchQuery(afterOid, Math.ceil(timeoutMs / 2)));
+    const xid = query(buildBeginQuery(Math.ceil(timeoutMs / 2))).then(rows => BigInt(getFirstRow(rows)['xid']!));
+    observer?.onTransaction(xid);
+    await xid;
+    const batch = await query(buildBatchQuery(afterOid, scope));
     if (batch.length === 0) return;
-    for (const { name, obstacle } of batch) if (obstacle) progress.omit(`${name} in database ${database}: ${obstacle}`);
-    await query(buildAdvanceQuery(batch.filter(({ obstacle }) => !obstacle).map(({ oid }) => oid)));
-    progress.transactionCount++;
+    const due = scope === 'all' ? batch : await filterCopiedSequences(query, batch);
+    for (const { name, obstacle } of due) if (obstacle) omit(`${name} in database ${database}: ${obstacle}`);
+    await query(buildAdvanceQuery(due.filter(({ obstacle }) => !obstacle).map(({ oid }) => oid)));
     if (batch.length < SEQUENCES_PER_TRANSACTION) return;
     afterOid = batch.at(-1)!.oid;
   }
+}
+
+/**
+ * Returns the sequences that may be behind the old primary's although no WAL was lost, and those that cannot be read.
+ * A sequence's own WAL records have a `log_cnt` of 0. CREATE DATABASE logs the template's page as it is, and the old
+ * primary then hands out `log_cnt` values without any record (findings/sequence-of-a-copied-database.sh).
+ */
+async function filterCopiedSequences(query: Query, batch: readonly Row[]): Promise<readonly Row[]> {
+  const called = batch.filter(({ obstacle }) => obstacle !== LOCKED && obstacle !== NOT_CALLED);
+  const copied = new Set<string>();
+  if (called.length > 0) {
+    // Only a name gives access to `log_cnt`. The batch has locked the sequences, and this locks their schemas, so that
+    // no owner can put a view in a sequence's place for the superuser to run.
+    const names = await query(`SELECT c.oid, format('%I.%I', nspname, relname) AS name
+      FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+      WHERE c.oid IN (${called.map(({ oid }) => oid).join()}) FOR SHARE OF n`);
+    const reads = names.map(({ oid, name }) => `SELECT ${oid}::oid AS oid FROM ${name} WHERE log_cnt > 0`);
+    for (const { oid } of await query(reads.join(' UNION ALL '))) copied.add(oid);
+  }
+  return batch.filter(({ oid, obstacle }) => obstacle === LOCKED || copied.has(oid));
 }
 
 /** The connections of this work. The database null is the agent's own. */
@@ -196,7 +281,7 @@ class Sessions {
     };
     const connection = await open(null);
     const databases = connection ? await this.#query(connection, DATABASES_SQL).catch(() => []) : [];
-    for (const database of databases.slice(0, CONCURRENT_DATABASES)) void open(database);
+    for (const database of databases.slice(0, BACKGROUND_DATABASES)) void open(database);
   }
 
   /** Runs `work` in the database, and then closes the connection. */

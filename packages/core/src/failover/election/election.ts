@@ -28,12 +28,14 @@
 import type { ClusterState, MemberId, MemberSpec, QuorumRule, TermRecord, WalPosition } from '../../cluster/index.ts';
 import {
   compareWalPositions,
+  getDueSequenceAdvance,
   hasElectionQuorum,
   hasOtherCollations,
   isWalAncestor,
   lacksLibraryOfPrimary,
   lagBytes,
   MAX_TERM_RECORDS,
+  parseLsn,
 } from '../../cluster/index.ts';
 import { describeElectionResult } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -402,15 +404,24 @@ function buildNextRule(
   votes: readonly ElectionVote[],
 ): QuorumRule {
   const { cohort, acks } = chooseInitialCohort(view, winner, votes);
+  const term = getHighestTerm(view.state);
+  const hasAllValues = hasShutdownCheckpoint(view.state, winner) && getDueSequenceAdvance(rule) !== 'all';
   return {
-    term: getHighestTerm(view.state),
+    term,
     primary: winner.id,
     cohort,
     acks,
     timeline: 1 + Math.max(rule.timeline, ...votes.map(vote => vote.walEnd.timeline)),
     established: false,
     before: [...(rule.established ? [] : rule.before), toCommitQuorum(rule)],
+    ...(hasAllValues && { sequenceAdvance: { term, scope: 'copied' } }),
   };
+}
+
+/** Returns true if the winner has the last record that the old primary wrote, and not only its acknowledged commits. */
+function hasShutdownCheckpoint({ proposal }: ClusterState, { walEnd }: ElectionVote): boolean {
+  const checkpoint = proposal?.shutdownCheckpoint;
+  return checkpoint?.timeline === walEnd.timeline && walEnd.lsn > parseLsn(checkpoint.lsn);
 }
 
 /**

@@ -7,7 +7,12 @@
 // the newly promoted primary.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import { type ElectionTrigger, parseReplicaApplicationName, type QuorumRule } from '../../cluster/index.ts';
+import {
+  type ElectionTrigger,
+  parseReplicaApplicationName,
+  type QuorumRule,
+  type TermProposal,
+} from '../../cluster/index.ts';
 import { classifyTrigger } from '../../cluster/wording/primary-change.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
@@ -42,9 +47,18 @@ export function decideToStartElection(
   trigger: ElectionTrigger,
   noticedMs: number,
   cause: string,
+  details: Pick<TermProposal, 'shutdownCheckpoint'> = {},
 ): AgentDecision {
   const term = getHighestTerm(view.state) + 1;
-  const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs), cause };
+  const proposal = {
+    term,
+    by: view.self,
+    trigger,
+    atMs: view.wallMs,
+    noticedMs: Math.round(noticedMs),
+    cause,
+    ...details,
+  };
   const reason = `A ${classifyTrigger(trigger)} has started, because ${cause}. Writes wait until it is complete.`;
   return createStateChangeDecision({ ...view.state, proposal }, reason, {
     term,

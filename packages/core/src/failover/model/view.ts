@@ -74,8 +74,11 @@ export interface LocalAgentState {
     readonly confirmed: boolean;
     readonly recordedAtWallMs: number;
   } | null;
-  /** On an elected primary: true while the agent advances the sequences, which must precede any use by clients. */
-  readonly awaitsSequences?: boolean;
+  /**
+   * Set if the agent has begun to advance the sequences of the running server. While that work is `starting`, it cannot
+   * tell its own transactions from those of clients yet.
+   */
+  readonly sequenceAdvance?: 'starting' | 'unfinished' | 'finished' | undefined;
   /**
    * During a cohort change: the value of synchronous_standby_names that all walsenders have loaded, and the LSN at
    * which it took effect. The new cohort must flush up to that LSN before the change is completed in the store.

@@ -2,7 +2,13 @@
 // in the cluster state, and stays there until it has succeeded or an agent rejects it. A request is valid only in the
 // term (election epoch) in which it was made. The current term and its primary are in the state's `rule`.
 
-import type { PendingOperatorRequest, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
+import {
+  formatLsn,
+  type PendingOperatorRequest,
+  type PrimaryServerReport,
+  type QuorumRule,
+  type ServerReport,
+} from '../../cluster/index.ts';
 import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
@@ -83,7 +89,12 @@ function handleSwitchoverRequest(
  * switchover if the target is no longer live. The election ensures that the winner has the primary's last WAL record.
  * Returns null if no switchover is pending.
  */
-export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
+export function startSwitchoverElection(
+  view: AgentView,
+  rule: QuorumRule,
+  { cleanShutdown, timeline, checkpointLsn }: Extract<ServerReport, { kind: 'stopped' }>,
+  nowMs: number,
+): AgentDecision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
   const target = intent.to ?? listPotentialVoters(view, rule, nowMs)[0];
@@ -93,7 +104,14 @@ export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs
       `The switchover is cancelled, because ${target === undefined ? 'no replica answers' : `${target} no longer answers`}. ${view.self} stays the primary.`,
     );
   const shutdownMs = nowMs - view.local.observed.intentAtMs;
-  return decideToStartElection(view, 'switchover', shutdownMs, `an operator asked to make ${target} the primary`);
+  const details = cleanShutdown ? { shutdownCheckpoint: { timeline, lsn: formatLsn(checkpointLsn) } } : {};
+  return decideToStartElection(
+    view,
+    'switchover',
+    shutdownMs,
+    `an operator asked to make ${target} the primary`,
+    details,
+  );
 }
 
 /**

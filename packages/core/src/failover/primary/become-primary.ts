@@ -129,7 +129,7 @@ function handleStoppedPrimary(
 ): readonly AgentDecision[] {
   const isPromoted = server.timeline === rule.timeline;
   const switchoverDecision =
-    isPromoted && !server.crashed ? startSwitchoverElection(withSlotHandover(view, server), rule, nowMs) : null;
+    isPromoted && !server.crashed ? startSwitchoverElection(withSlotHandover(view, server), rule, server, nowMs) : null;
   if (switchoverDecision !== null) return [switchoverDecision];
   const { attempts } = view.local.repair;
   if ((server.crashed || attempts >= 2) && canReplacePrimary(view, rule, nowMs))

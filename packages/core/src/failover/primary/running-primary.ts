@@ -6,6 +6,7 @@
 import {
   awaitsIndexRebuild,
   type ClusterState,
+  getDueSequenceAdvance,
   type MemberId,
   type PrimaryServerReport,
   type QuorumRule,
@@ -37,6 +38,10 @@ export function decideAsRunningPrimary(
   if (confirmationSteps !== null) return confirmationSteps;
   const intentSteps = handleOperatorRequest(view, rule, server, nowMs);
   if (intentSteps.length > 0) return intentSteps;
+  if (view.local.sequenceAdvance === 'finished' && rule.established && getDueSequenceAdvance(rule) !== null) {
+    const nextState = { ...view.state, rule: withoutSequenceAdvance(rule) };
+    return [createStateChangeDecision(nextState, 'The sequences of all databases are advanced.')];
+  }
   const cohortSteps = decideSyncStandbyChanges(view, rule, server, nowMs);
   const leavingAlarms =
     view.state.members[view.self]?.lifecycle === 'leaving' ? [createAlarmDecision('primary-leaving')] : [];
@@ -45,8 +50,8 @@ export function decideAsRunningPrimary(
 
 /**
  * Returns the next steps toward confirming the primary's earlier commits: record the primary's current LSN, wait until
- * `acks` cohort members have flushed up to that LSN and the sequences are advanced, establish the term, and report this
- * to the routers with the `confirm` action. Returns null once all steps are done.
+ * `acks` cohort members have flushed up to that LSN, establish the term, and report this to the routers with the
+ * `confirm` action. Returns null once all steps are done.
  *
  * Until the wait is over, a commit that is visible on the primary could still be lost in the next failover (figure 8 of
  * the Raft paper).
@@ -70,7 +75,7 @@ function confirmEarlierCommits(
   // protect the earlier commits meanwhile.
   if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn)
     return barrier.confirmed ? null : decideSyncStandbyChanges(view, rule, server, nowMs);
-  if (view.local.awaitsSequences) return [];
+  if (view.local.sequenceAdvance === 'starting') return [];
   if (!rule.established) {
     const reason = `${rule.primary} accepts writes: enough synchronous standbys have flushed the start of its timeline.`;
     return [
@@ -108,8 +113,12 @@ function buildEstablishedState(view: AgentView, rule: QuorumRule, promotedAtMs: 
     record.term === rule.term ? { ...record, promotedAtMs, establishedAtMs: wallMs, ...untimed } : record,
   );
   const { slotHandover: _completed, ...rest } = state;
-  return { ...rest, rule: { ...rule, established: true, before: [] }, history };
+  const scope = view.local.sequenceAdvance === 'unfinished' ? getDueSequenceAdvance(rule) : null;
+  const unfinished = scope && { sequenceAdvance: { term: rule.term, scope } };
+  return { ...rest, rule: { ...withoutSequenceAdvance(rule), ...unfinished, established: true, before: [] }, history };
 }
+
+const withoutSequenceAdvance = ({ sequenceAdvance: _finished, ...rule }: QuorumRule): QuorumRule => rule;
 
 /**
  * Returns the decision to remove one leaving member from the cluster state, if such a member is out of the cohort and

@@ -1,3 +1,4 @@
+import { SEQUENCE_REQUEST_LOCK_CLASS, type SequenceAdvanceScope, withoutAgentXids } from '@understudy/core/cluster';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
 import {
   CREDENTIALS,
@@ -10,6 +11,8 @@ import {
 } from '../../../../../test/support/postgres-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
 import { SequenceAdvance } from '../../../../agent/src/actions/sequence-advance.ts';
+
+const REQUEST = `pg_advisory_lock_shared(${SEQUENCE_REQUEST_LOCK_CLASS}, oid::int4)`;
 
 let sandbox: Sandbox;
 let n1: TestMember;
@@ -25,12 +28,17 @@ afterAll(() => sandbox?.close());
 beforeEach(() => sql(n1, 'CREATE DATABASE shop'));
 afterEach(() => sql(n1, 'DROP DATABASE shop WITH (FORCE)'));
 
-function start(maxWaitMs = 600_000, promotion: Promise<unknown> = Promise.resolve()): SequenceAdvance {
+function start(
+  maxWaitMs = 600_000,
+  promotion: Promise<unknown> = Promise.resolve(),
+  scope: SequenceAdvanceScope = 'all',
+): SequenceAdvance {
   warnings = [];
   const emit = (_kind: string, message: string): void => void warnings.push(message);
   const ignore = (): void => undefined;
   return new SequenceAdvance(
     { member: 'n1', server: n1.server, emit, log: ignore, wake: ignore, now: Date.now },
+    scope,
     promotion,
     maxWaitMs,
   );
@@ -40,12 +48,16 @@ const inShop = (text: string) => sql(n1, text, 'shop');
 const nextValue = async (name = 's'): Promise<number> =>
   Number((await inShop(`SELECT pg_catalog.nextval('${name}') AS id`))[0]?.['id']);
 
-/** Blocks the work in the database `shop` until the returned function is called. */
-async function blockShop(): Promise<() => Promise<void>> {
-  const client = await connect(n1, 'postgres', CREDENTIALS.superuser, 'shop');
+/** Blocks the work in the database until the returned function is called. */
+async function block(database: string): Promise<() => Promise<void>> {
+  const client = await connect(n1, 'postgres', CREDENTIALS.superuser, database);
   await client.query('BEGIN; LOCK pg_sequence');
   return () => client.end();
 }
+
+const blockShop = () => block('shop');
+const untilBlocked = (count = 1) =>
+  until('the work waits', async () => (await sql(n1, 'SELECT FROM pg_locks WHERE NOT granted')).length >= count);
 
 test.each([
   ['', "nextval('s')", 35],
@@ -133,15 +145,22 @@ test('a database that stays blocked is reported', { tags: 'slow' }, async () => 
   expect(warnings).toEqual([expect.stringMatching(/database shop: .*lock timeout/)]);
 });
 
-test('at the limit of the wait, an event says so and the work continues', async () => {
+test('at the limit of the wait for all databases or for one, an event says so and the work continues', async () => {
   await inShop('CREATE SEQUENCE s');
   const unblock = await blockShop();
   const advance = start(1);
-  await until('clients wait no longer', () => !advance.isAwaited);
-  await unblock();
+  await until('the wait for all ends', () => !advance.isAwaited);
+  expect([advance.state, advance.progress]).toEqual(['unfinished', { readyDatabases: [] }]);
+  const router = await connect(n1, 'postgres', CREDENTIALS.superuser);
+  await router.query(`SELECT ${REQUEST} FROM pg_database WHERE datname = 'shop'`);
+  await until('the wait for one ends', () => advance.progress?.readyDatabases.length);
+  await Promise.all([router.end(), unblock()]);
   await advance.ended;
-  expect([await nextValue(), advance.firstOpenXid]).toEqual([35, null]);
-  expect(warnings).toEqual([expect.stringContaining('clients wait no longer')]);
+  expect([await nextValue(), advance.state, advance.progress]).toEqual([35, 'finished', null]);
+  expect(warnings).toEqual([
+    expect.stringContaining('clients that bypass the routers wait no longer'),
+    expect.stringMatching(/database shop .* its clients wait no longer/),
+  ]);
 });
 
 test("the first open transaction ID hides the agent's transactions, and never another", async () => {
@@ -152,10 +171,60 @@ test("the first open transaction ID hides the agent's transactions, and never an
 
   const unblock = await blockShop();
   const disturbed = start();
-  await until('the work waits', async () => (await sql(n1, 'SELECT FROM pg_locks WHERE NOT granted')).length);
-  await sql(n1, 'SELECT pg_current_xact_id()');
-  expect(disturbed.isAwaited).toBe(true);
+  await untilBlocked();
+  const other = BigInt(String((await sql(n1, 'SELECT pg_current_xact_id()::text AS xid'))[0]?.['xid']));
+  await sql(n1, 'CREATE DATABASE later');
   await unblock();
   await disturbed.ended;
-  expect(disturbed.firstOpenXid).toBeNull();
+  await sql(n1, 'DROP DATABASE later');
+  expect(BigInt(disturbed.firstOpenXid!)).toBeLessThanOrEqual(other);
+  expect(disturbed.agentXids?.ranges.length).toBeGreaterThan(1);
+  expect(withoutAgentXids([other], disturbed.agentXids!)).toEqual({ others: [other], mayShrink: false });
+});
+
+test('a database that a router asks for overtakes the others, and a copy that appears meanwhile is advanced', async () => {
+  const blocked = ['a', 'b', 'c', 'd'];
+  const databases = [...blocked, 'original', 'wanted'];
+  for (const name of databases) await sql(n1, `CREATE DATABASE ${name}`);
+  for (const name of ['original', 'wanted']) await sql(n1, 'CREATE SEQUENCE s', name);
+  const unblocks = await Promise.all(blocked.map(name => block(name)));
+  const router = await connect(n1, 'postgres', CREDENTIALS.superuser);
+  const advance = start();
+  await untilBlocked(blocked.length);
+  await sql(n1, 'CREATE DATABASE copy TEMPLATE original');
+  const { rows } = await router.query(`SELECT oid::text, ${REQUEST}
+    FROM pg_database WHERE datname IN ('a', 'wanted') ORDER BY datname`);
+
+  await until('a database is ready', () => advance.progress?.readyDatabases.length);
+
+  expect(advance.progress).toEqual({ readyDatabases: [rows[1].oid] });
+  const draw = async (name: string) => (await sql(n1, "SELECT nextval('s')::int AS id", name))[0]?.['id'];
+  expect(await draw('wanted')).toBe(35);
+  await Promise.all([router.end(), ...unblocks.map(unblock => unblock())]);
+  await advance.ended;
+  expect([await draw('copy'), warnings]).toEqual([35, []]);
+  for (const name of [...databases, 'copy']) await sql(n1, `DROP DATABASE ${name}`);
+});
+
+test('work that is aborted stays unfinished, and its clients go on waiting', async () => {
+  const unblock = await blockShop();
+  const advance = start();
+  await untilBlocked();
+  advance.abort();
+  await advance.ended;
+  await unblock();
+  expect([advance.state, advance.progress, warnings]).toEqual(['unfinished', { readyDatabases: [] }, []]);
+});
+
+test('the scope `copied` has only the sequences whose page allows values without WAL', async () => {
+  await inShop(`CREATE SEQUENCE s; CREATE SEQUENCE tiny MAXVALUE 5; CREATE SEQUENCE seeded; SELECT setval('seeded', 500);
+    CREATE SCHEMA "a ""b"; CREATE SEQUENCE "a ""b".used; SELECT nextval('"a ""b".used')`);
+  await start(600_000, Promise.resolve(), 'copied').ended;
+  const values = [
+    await nextValue(),
+    await nextValue('tiny'),
+    await nextValue('seeded'),
+    await nextValue('"a ""b".used'),
+  ];
+  expect([values, warnings]).toEqual([[1, 1, 501, 35], []]);
 });
