@@ -1,6 +1,6 @@
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { tryQuery } from '../../../../test/support/logins.ts';
-import { sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { type ProxyFixture, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 
@@ -9,6 +9,24 @@ beforeAll(async () => {
   fixture = await startProxyFixture(1, { consistency: 'eventual', freshWaitMs: 20 });
 });
 afterAll(() => fixture?.close());
+
+test.each([
+  ['without a primary', 'ada', {}],
+  ['in a standby cluster', 'bob', { elsewhere: 'source:5432' }],
+])('%s, each new password works once the replica has replayed it', async (_, user, standby) => {
+  const { primary, port, topology } = fixture;
+  const open = topology.current();
+  onTestFinished(() => topology.set(open));
+  topology.set({ ...open, primary: { kind: 'absent', reason: 'the router cannot reach it', ...standby } });
+  await sql(primary, `CREATE ROLE ${user} LOGIN`);
+  for (const password of ['first', 'second']) {
+    await sql(primary, `ALTER ROLE ${user} PASSWORD '${password}'`);
+    const verifier = async (server: TestMember) =>
+      (await sql(server, `SELECT rolpassword FROM pg_authid WHERE rolname = '${user}'`))[0]?.['rolpassword'];
+    await until('the replay', async () => (await verifier(fixture.replicas[0]!)) === (await verifier(primary)));
+    expect(await tryQuery({ port, user, password })).toBe('admitted');
+  }
+});
 
 test('G16: without a primary or a quorum, a lagging replica undoes no revocation that the proxy has seen', async () => {
   const { primary, replicas, port, topology } = fixture;

@@ -5,6 +5,7 @@ import { performance } from 'node:perf_hooks';
 import {
   compareReplayPositions,
   getServerKey,
+  getStandbyClusterSource,
   hasReachedLsnFloor,
   type ReadBarrier,
   type ReplicaState,
@@ -27,7 +28,7 @@ export interface LookupServer {
   hasReached(mark: ReadBarrier): boolean;
 }
 
-const toFreshServer = ({ server }: { readonly server: RoutableServer }): LookupServer => ({
+const toFreshServer = (server: RoutableServer): LookupServer => ({
   server,
   hasReached: () => true,
 });
@@ -61,9 +62,14 @@ export class LookupServerChooser {
     return this.usesPrimary ? [primaryProber!.server, ...view.topology.replicas] : view.topology.replicas;
   }
 
-  /** Returns a barrier for the commits until now, whose floor is fetched at once. */
+  /**
+   * Returns a barrier for the commits until now, whose floor is fetched at once. Where there is no floor, the position
+   * of the most advanced replica takes its place.
+   */
   mark(): ReadBarrier {
     const barrier = this.#freshness.createBarrier();
+    const best = this.#freshness.lacksFloor ? this.#listReplicas()[0] : undefined;
+    if (best !== undefined) return { ...barrier, floor: best.position };
     void this.#freshness.waitForBarrier(barrier).then(() => {
       barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
     });
@@ -85,25 +91,32 @@ export class LookupServerChooser {
     for (;;) {
       const prober = positions.primaryProber!;
       if (this.usesPrimary && prober !== failedPrimary) {
-        yield toFreshServer(prober);
+        yield toFreshServer(prober.server);
         // A probe shows whether the primary has failed only this lookup.
         if (positions.view.outage === null) await freshness.waitForBarrier((barrier = freshness.createBarrier()));
         failedPrimary = prober.isAway ? null : prober;
       }
       const since = (barrier ??= freshness.createBarrier());
-      const replicas = positions.view.candidates.filter(each => each !== positions.view.primary);
-      const fresh = replicas.filter(({ server }) => freshness.hasReplayed(server.id, since));
+      const fresh = positions.view.topology.replicas.filter(({ id }) => freshness.hasReplayed(id, since));
       if (fresh.length > 0) return yield* fresh.map(toFreshServer);
       if (freshness.lacksFloor || (failedPrimary !== null && failedPrimary === positions.primaryProber))
-        return yield* replicas.sort((a, b) => compareReplayPositions(b, a)).map(each => this.#toUnprovenServer(each));
+        return yield* this.#listReplicas().map(each => this.#toUnprovenServer(each));
       const leftMs = deadlineAtMs - performance.now();
       if (leftMs <= 0) throw new ReplicasBehindError('no replica has replayed the last commits');
       await freshness.waitForProgress(since, Math.min(leftMs, TICK_MS));
     }
   }
 
+  /** The most advanced comes first. */
+  #listReplicas(): readonly ReplicaState[] {
+    const { candidates, primary } = this.#positions.view;
+    return candidates.filter(each => each !== primary).sort((a, b) => compareReplayPositions(b, a));
+  }
+
   #toUnprovenServer({ server, position }: ReplicaState): LookupServer {
     const { topology } = this.#positions.view;
+    // A standby cluster never has a primary, and its replicas may be copied again from other data.
+    if (getStandbyClusterSource(topology) !== null) return toFreshServer(server);
     return { server, hasReached: ({ floor }) => floor !== null && hasReachedLsnFloor(position, floor, topology) };
   }
 
@@ -120,7 +133,7 @@ export class LookupServerChooser {
       stop();
       abort(new FormerServerError('the primary does not answer'));
     };
-    const timer = setTimeout(() => positions.probePrimary('sample'), PROBE_AFTER_MS + 2 * prober.clock.roundTripMs);
+    const timer = setTimeout(() => prober.checkAnswers(), PROBE_AFTER_MS + 2 * prober.clock.roundTripMs);
     const stop = (): void => {
       clearTimeout(timer);
       positions.outageListeners.delete(check);

@@ -135,6 +135,11 @@ export class PrimaryProber {
     atEndOfTurn(this.#runScheduledProbe);
   }
 
+  /** Ensures that `isAway` will show if the server has stopped answering. */
+  checkAnswers(): void {
+    if (this.#inFlightCount === 0) void this.probe('sample');
+  }
+
   async #run(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
     this.#needsAnotherProbe &&= purpose !== 'floor';
