@@ -15,6 +15,7 @@ export function fixedLookupServers(getAddresses: () => readonly ServerAddress[])
     async *list() {
       yield* list().map(server => ({ server, hasReached: () => true }));
     },
+    waitUntilDecided: () => Promise.resolve(),
     onAvoided: () => () => undefined,
     unlessAvoided: (_, work) => work,
   };

@@ -159,6 +159,14 @@ describe('while the primary is frozen', () => {
     expect((await client.query('COMMIT')).command).toBe('COMMIT');
   });
 
+  test('a read of a table that was created just before the outage waits for the catalog, not for the primary', async () => {
+    const [direct, reader] = [await connectToPrimary(), await connect()];
+    await read(reader);
+    await direct.query('CREATE TABLE latest AS SELECT 7 AS id');
+    await freezeMember();
+    expect((await reader.query('SELECT id FROM latest')).rows).toEqual([{ id: 7 }]);
+  });
+
   test('G4: a read waits for a commit that waited for no standby', async () => {
     const [direct, writer] = [await connectToPrimary(), await connect()];
     const readers = [await connect(), await connect(), await connect(), await connect()];

@@ -142,6 +142,14 @@ export class LookupServerChooser {
     return stop;
   }
 
+  /** Resolves once the primary has answered or refused a probe, or replicas take its work. */
+  async waitUntilDecided(): Promise<void> {
+    const positions = this.#positions;
+    if (positions.view.outage === null) await this.#freshness.waitForBarrier(this.#freshness.createBarrier());
+    while (positions.view.outage?.avoidsPrimary === false)
+      await positions.waiters.waitForProbe(Number.POSITIVE_INFINITY, TICK_MS);
+  }
+
   /** Returns the result of `work` on `server`. Rejects with `FormerServerError` when {@link onAvoided} would abort. */
   unlessAvoided<T>(server: ServerAddress, work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => void work.then(resolve, reject).finally(this.onAvoided(server, reject)));
