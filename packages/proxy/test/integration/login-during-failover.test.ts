@@ -24,3 +24,13 @@ test('G9: a first login waits for a server that can check its password, up to th
   ]);
   expect((await client.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
 });
+
+test('G18: the router keeps running when the catalog is polled after its last server has left', async () => {
+  const client = await connectClient(await startExtraProxy(fixture, { holdTimeoutMs: 200 }));
+  await client.query('SELECT count(*) FROM pg_class');
+  const open = fixture.topology.current();
+  fixture.topology.set({ ...open, primary: { kind: 'absent', reason: 'a failover is in progress' } });
+  await expect(client.query('SELECT * FROM not_looked_up_yet')).rejects.toMatchObject({ code: '57P03' });
+  fixture.topology.set(open);
+  await expect(client.query('SELECT * FROM not_looked_up_yet')).rejects.toMatchObject({ code: '42P01' });
+});

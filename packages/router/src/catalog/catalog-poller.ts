@@ -427,6 +427,7 @@ export class CatalogPoller {
   }
 
   async #ensureConnection(): Promise<BackendConnection> {
+    if (this.#connection?.isLost) this.#closeConnection();
     // On a full server, the wait for a connection can be long.
     const outage = setTimeout(() => (this.#needsPoll = this.#lacksConnection = true), MAX_OUTAGE_MS).unref();
     const opened = await this.#connectToFirstAvailableServer().finally(() => clearTimeout(outage));
