@@ -167,6 +167,36 @@ describe('while the primary is frozen', () => {
     expect((await reader.query('SELECT id FROM latest')).rows).toEqual([{ id: 7 }]);
   });
 
+  test('G9: a statement with the replica hint that may have written on the primary does not run again', async () => {
+    const [direct, client, reader] = [await connectToPrimary(), await connect(), await connect()];
+    await direct.query(`CREATE TABLE calls ();
+      CREATE FUNCTION record_call() RETURNS void LANGUAGE plpgsql AS 'BEGIN INSERT INTO calls DEFAULT VALUES; END'`);
+    await client.query('SELECT FROM calls');
+    const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
+    for (const replica of replicas) await replica.query('SELECT pg_wal_replay_pause()');
+    await write(client);
+    await freezeWalSenders(direct);
+    const called = client.query('/* understudy:replica */ SELECT record_call()');
+    const waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    await until('the commit', async () => (await direct.query(waiting)).rowCount === 1);
+    await freezeMember();
+    for (const replica of replicas) await replica.query('SELECT pg_wal_replay_resume()');
+    await read(reader);
+    await waitForReads('fresh');
+    thawAll();
+    await called;
+    expect((await client.query('SELECT FROM calls')).rowCount).toBe(1);
+  });
+
+  test('what SQLAlchemy and pgJDBC ask when they connect is answered', async () => {
+    await freezeMember();
+    const client = await connect();
+    const isolation = 'show transaction isolation level';
+    for (const sql of [isolation, 'BEGIN', 'select version()', isolation, 'show standard_conforming_strings'])
+      await client.query(sql);
+    expect((await client.query('COMMIT')).command).toBe('COMMIT');
+  });
+
   test('G4: a read waits for a commit that waited for no standby', async () => {
     const [direct, writer] = [await connectToPrimary(), await connect()];
     const readers = [await connect(), await connect(), await connect(), await connect()];
@@ -229,6 +259,24 @@ describe('while the primary and a replica are frozen', () => {
     }
     expect((await reader.query('COMMIT')).command).toBe('COMMIT');
     await expect(writer.query('INSERT INTO posts VALUES (-1)')).rejects.toMatchObject({ code: '40001' });
+  });
+
+  test('a transaction that is open on a replica goes on when a quorum is back', async () => {
+    const [withSetup, withCursor] = [await connect(), await connect()];
+    await withCursor.query("SET understudy.route = 'replica'");
+    await write(await connectToPrimary());
+    await until('transactions on replicas', async () => {
+      for (const sql of ['ROLLBACK', 'BEGIN', 'SAVEPOINT a', READ]) await withSetup.query(sql);
+      for (const sql of ['ROLLBACK', 'BEGIN READ ONLY', `DECLARE c CURSOR FOR ${READ}`]) await withCursor.query(sql);
+      return !(await Promise.all([withSetup, withCursor].map(lastRoute))).join().includes(primaryOf(status).id);
+    });
+    await freezeMember();
+    const thawReplica = await freeze(cluster, listReplicas()[0]!);
+    thaws.push(thawReplica);
+    const seen = Promise.all([withSetup, withCursor].map(read));
+    await waitForReads('waiting', 'too few of the synchronous standbys');
+    thawReplica();
+    expect(await seen).toEqual([lastId, lastId]);
   });
 
   test('G14: with withoutPrimary: stale, a strong read is answered, and its route and the status say so', async () => {

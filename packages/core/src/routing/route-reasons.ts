@@ -192,6 +192,7 @@ const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
   'no-replica',
   'replicas-stale',
   'replicas-late',
+  'replica-behind',
   'floor-unknown',
   'replica-unreachable',
   'replica-lacks-role',

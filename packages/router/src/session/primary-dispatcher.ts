@@ -144,7 +144,7 @@ export class PrimaryDispatcher {
     // The primary may only be busy, so a read waits as long as it has run. The primary would commit a missed write.
     const { sinceMs } = context.positions.outages;
     const isWorthWaiting = performance.now() - sinceMs < sinceMs - entry.sentAtMs - MAX_UNCOUNTED_RUN_MS;
-    const mayWrite = request.usedStaleCatalog || describeRequest(request).mayWrite;
+    const mayWrite = describeRequest(request).mayWrite || describeRequest(request).mayWriteDespiteClassification;
     if (entry.connection !== connection || inFlight.size > 1 || entry.responseStarted || isWorthWaiting || mayWrite)
       return;
     context.stats.countRetry('primary-away');

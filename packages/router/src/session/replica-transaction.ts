@@ -75,10 +75,14 @@ export class ReplicaTransactionDispatcher {
     // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const reason = routeReason('replica-behind', connection.member);
+    // A primary that does not answer is no alternative. But a transaction with only setup can start on another replica.
+    const { outage } = context.positions.view;
+    const mustStay = outage !== null && !(outage.avoidsPrimary && state.transaction?.canLeavePrimary);
+    const waitMs = mustStay ? holdTimeoutMs : freshWaitMs;
     if (this.#canReadBesideTransaction(request))
-      return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(plan, reason);
+      return this.#waitForWalReplay(request, connection, waitMs) ?? this.#primary.dispatch(plan, reason);
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
-    const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(freshWaitMs, OPEN_CURSOR_WAIT_MS) : freshWaitMs;
+    const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(waitMs, OPEN_CURSOR_WAIT_MS) : waitMs;
     const usedTime = state.transaction?.recordedRequests.some(
       each => describeRequest(each.request).mayUseTransactionTime,
     );

@@ -151,11 +151,12 @@ function findReferencedNames(statements: readonly WalkedStatement[]): Referenced
 
 const SAVEPOINT_COMMANDS: ReadonlySet<string> = new Set(['savepoint', 'release', 'rollback-to']);
 /**
- * MediaWiki and pgJDBC ask for these settings between reads. Other settings may differ between the servers on purpose,
- * and the transaction could then not move.
+ * MediaWiki, pgJDBC and SQLAlchemy ask for these settings between reads. Other settings may differ between the servers
+ * on purpose, and the transaction could then not move.
  */
 const SETTINGS_SHOWN_ON_REPLICAS: ReadonlySet<string> = new Set([
   'default_transaction_read_only',
+  'standard_conforming_strings',
   'transaction_isolation',
 ]);
 

@@ -42,6 +42,7 @@ const SETTINGS_SHOWN_BY_REPLICAS: ReadonlySet<string> = new Set([
   'server_encoding',
   'standard_conforming_strings',
   'timezone',
+  'transaction_isolation',
 ]);
 
 /**
