@@ -210,6 +210,34 @@ describe('while the primary is frozen', () => {
     expect(await seen).toEqual(readers.map(() => lastId));
   });
 
+  test('G4: a strong read does not share the answer to a read that may be stale', async () => {
+    const sql = 'SELECT max(id) AS id FROM posts, generate_series(1, 5000)';
+    const weak = await Promise.all(Array.from({ length: 12 }, () => atLevel('eventual')));
+    const strong = await Promise.all(Array.from({ length: 8 }, () => connect()));
+    for (const client of [...weak, ...strong]) await client.query(sql);
+    const writer = await connect();
+    await freezeWalSenders(await connectToPrimary());
+    await writer.query('SET synchronous_commit = local');
+    await write(writer);
+    await freezeMember();
+    const runTransaction = async (client: pg.Client): Promise<void> => {
+      for (const each of ['BEGIN', sql, 'COMMIT']) await client.query(each);
+    };
+    await Promise.all(weak.map(runTransaction));
+    const seen: Promise<number>[] = [];
+    await Promise.all(
+      weak.map(async client => {
+        for (let i = 0; i < 4; i++) {
+          await runTransaction(client);
+          const next = i > 0 ? strong.pop() : undefined;
+          if (next !== undefined) seen.push(next.query(sql).then(({ rows }) => rows[0].id));
+        }
+      }),
+    );
+    thawAll();
+    expect(await Promise.all(seen)).toEqual(Array(8).fill(lastId));
+  });
+
   test('G4, G16: reads and logins wait for replicas that have received a commit, but not replayed it', async () => {
     const [direct, reader] = [await connectToPrimary(), await connect()];
     await direct.query("CREATE ROLE leaver LOGIN PASSWORD 'old'");
@@ -243,7 +271,8 @@ describe('while the primary and a replica are frozen', () => {
     const thawReplica = await freeze(cluster, listReplicas()[0]!);
     thaws.push(thawReplica);
     const seen = read(reader);
-    await waitForReads('waiting', 'too few of the synchronous standbys');
+    const { summary } = await waitForReads('waiting', 'too few of the synchronous standbys');
+    expect(summary).toContain('Writes and strong reads wait, because too few');
     thawReplica();
     expect(await seen).toBe(lastId);
   });

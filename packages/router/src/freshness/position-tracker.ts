@@ -164,8 +164,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
 
   /** See `RouterTraffic.outageReads`. */
   get outageReads(): OutageReads | undefined {
-    const { outage, policy } = this.view;
-    if (outage === null) return undefined;
+    const { outage, policy, topology } = this.view;
+    // A primary that is only busy often causes short outages.
+    if (outage === null || (!outage.isLong && topology.primary.kind !== 'absent')) return undefined;
     if (outage.quorum === 'reached' && this.hasFreshReplica) return { state: 'fresh' };
     const reason = outage.quorum === 'missing' ? this.outages.obstacle : 'no replica is known to have the last commits';
     const hasReplica = pickMostAdvancedReplica(this.view, performance.now()) !== null;

@@ -306,8 +306,8 @@ export class RequestDispatcher {
     if (avoidsPrimary) return catalog.waitForLoad(LONG_CATALOG_WAIT_MS);
     const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
     const waitMs = mayLoseSnapshot ? LONG_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
-    if (waitMs <= 0) return null;
     // Without its catalog the read may be a write, which could not leave a primary that has just stopped answering.
+    if (waitMs <= 0) return context.lookupServers.waitUntilDecided();
     return catalog
       .waitForLoad(waitMs)
       .then(() => (catalog.recordUse(names) ? context.lookupServers.waitUntilDecided() : undefined));

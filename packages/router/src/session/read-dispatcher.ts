@@ -125,7 +125,9 @@ export class ReadDispatcher {
     const wait = request.progress.beginRead(request.bytes, context.freshness, isPing && !snapshots.isHolding);
 
     if (last !== undefined) return this.#pipeline(plan, level, wait, last.connection);
-    if (plan.mayShare && this.#coalescedReader.enter(request, level) === 'wait') return 'blocked';
+    // Without a floor, identical reads of different sessions may wait, or accept a stale answer.
+    if (context.positions.view.outage?.quorum === 'missing') this.#coalescedReader.abandon();
+    else if (plan.mayShare && this.#coalescedReader.enter(request, level) === 'wait') return 'blocked';
     return (
       (backends.replica && this.#sendOnHeldConnection(plan, level, wait, backends.replica)) ??
       this.#chooseServerAndSend(plan, level, wait) ??

@@ -54,7 +54,7 @@ import {
   isReportOutdated,
   type StatusInputs,
 } from './status-inputs.ts';
-import { describeStaleReads, formatSummary, type SummaryFacts } from './summary.ts';
+import { describeOutageReads, formatSummary, type SummaryFacts } from './summary.ts';
 
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const reason = describeSilentPrimary(inputs);
@@ -88,7 +88,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = listOtherAlarms(inputs, members);
   const alarms = [...listStorageAlarms(inputs), ...otherAlarms];
-  const outages = [...(inputs.router.outages ?? []), ...describeStaleReads(inputs)];
+  const outages = [...(inputs.router.outages ?? []), ...describeOutageReads(inputs)];
   const ready = verdict === 'healthy' && outages.length === 0;
   // The summary names these alarms only if nothing else in it explains why the cluster is degraded.
   const alarmProblems = ready

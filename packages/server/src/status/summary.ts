@@ -18,10 +18,10 @@ export interface SummaryFacts {
   readonly exceptions: string | undefined;
 }
 
-/** Returns a sentence if a router may be serving stale reads, and the summary does not already say so. */
-export function describeStaleReads({ router, topology }: StatusInputs): readonly string[] {
+/** Returns a sentence on what reads do while a router cannot use the primary, if the summary does not already say so. */
+export function describeOutageReads({ router, topology }: StatusInputs): readonly string[] {
   const reads = router.traffic?.outageReads;
-  return reads?.state === 'stale' && topology.primary.kind !== 'absent'
+  return reads !== undefined && topology.primary.kind !== 'absent'
     ? [`A router cannot use the primary. ${describeOutage(reads)}`]
     : [];
 }
