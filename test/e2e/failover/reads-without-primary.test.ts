@@ -321,6 +321,20 @@ describe('while the primary and a replica are frozen', () => {
   });
 });
 
+test('a snapshot that was taken without a primary can be used when the primary is back', async () => {
+  const [direct, reader] = [await connectToPrimary(), await connect()];
+  const children = (await direct.query('SELECT pid FROM pg_stat_activity')).rows.map(({ pid }) => pid);
+  const pids = [primaryOf(status).postmasterPid!, ...children];
+  signalAll(pids, 'SIGSTOP');
+  thaws.push(() => signalAll(pids, 'SIGCONT'));
+  await cluster.waitForStatus('no primary', ({ verdict }) => verdict === 'no-primary');
+  await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+  const seen = await read(reader);
+  thawAll();
+  await write(await connect());
+  expect(await read(reader)).toBe(seen);
+});
+
 test('after the primary has died, the status says that reads go on, and a snapshot is served too', async () => {
   const reader = await connect();
   await write(await connectToPrimary());

@@ -11,7 +11,7 @@ export interface PrimaryOutage {
   readonly quorum: 'unknown' | 'reached' | 'missing';
   /** True after `LONG_OUTAGE_MS`. From then on a read may accept a lower level, or the risk of error 40001. */
   readonly isLong: boolean;
-  /** True once a replica has reached a quorum's floor, or the outage is long. Reads then leave the primary. */
+  /** Reads leave the primary once a replica has reached a quorum's floor, or a long outage has begun with a replica. */
   readonly avoidsPrimary: boolean;
 }
 

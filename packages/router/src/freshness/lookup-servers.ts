@@ -146,7 +146,7 @@ export class LookupServerChooser {
   async waitUntilDecided(): Promise<void> {
     const positions = this.#positions;
     if (positions.view.outage === null) await this.#freshness.waitForBarrier(this.#freshness.createBarrier());
-    while (positions.view.outage?.avoidsPrimary === false && !positions.isStopped)
+    while (positions.view.outage?.avoidsPrimary === false && positions.hasReplicas && !positions.isStopped)
       await positions.waiters.waitForProbe(Number.POSITIVE_INFINITY, TICK_MS);
   }
 

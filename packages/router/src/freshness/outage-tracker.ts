@@ -25,6 +25,7 @@ export interface OutageTrackerOwner {
   readonly probes: ProbeCounters;
   /** True if a usable replica has been seen to reach the latest floor. */
   readonly hasFreshReplica: boolean;
+  readonly hasReplicas: boolean;
   /** `startedAtMs` is on the monotonic clock. */
   onQuorumFloor(probeId: number, floor: LsnFloor, startedAtMs: number): void;
   onOutageChange(): void;
@@ -61,7 +62,9 @@ export class OutageTracker {
     this.outage = isAway ? { quorum: 'unknown', isLong: false, avoidsPrimary: false } : null;
     if (!isAway) return;
     this.sinceMs = performance.now();
-    this.#longTimer = setTimeout(() => this.#change({ isLong: true, avoidsPrimary: true }), LONG_OUTAGE_MS).unref();
+    this.#longTimer = setTimeout(() => {
+      this.#change({ isLong: true, avoidsPrimary: this.outage!.avoidsPrimary || this.#owner.hasReplicas });
+    }, LONG_OUTAGE_MS).unref();
   }
 
   /** A quorum that was missing may be there in a new topology. The caller acts on the change itself. */

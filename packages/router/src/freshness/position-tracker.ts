@@ -174,6 +174,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     return { state: isStale ? 'stale' : 'waiting', reason };
   }
 
+  get hasReplicas(): boolean {
+    return this.view.topology.replicas.length > 0;
+  }
+
   get hasFreshReplica(): boolean {
     const best = pickMostAdvancedReplica(this.view, performance.now());
     return best !== null && hasReachedLsnFloor(best.position, this.consistencyState.floor, this.view.topology);

@@ -18,6 +18,7 @@ import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type DequeView } from '../backend/deque.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
+import { fetchSnapshot } from '../continuity/replay.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
@@ -138,14 +139,18 @@ export class SnapshotProtection {
     previous?.leave();
     request.progress.restartRead();
     const hasSnapshot = state.hasSnapshotOnReplica;
-    return this.#holder?.state === 'open' && !hasSnapshot ? null : this.#awaitHolder(request, hasSnapshot, previous);
+    return this.#holder?.state === 'open' && !hasSnapshot ? null : this.#awaitHolder(request, hasSnapshot);
   }
 
-  async #awaitHolder(request: ClientRequest, hasSnapshot: boolean, previous: SnapshotHolder | null): Promise<void> {
+  async #awaitHolder(request: ClientRequest, hasSnapshot: boolean): Promise<void> {
     const holder = this.#holder;
     await holder?.opened;
-    const mayReplace = previous !== null && !this.#lacksFeedback;
-    if (holder?.state === 'open' && (!hasSnapshot || (mayReplace && (await holder.canReplace(previous))))) return;
+    if (holder?.state === 'open') {
+      if (!hasSnapshot) return;
+      const connection = this.#dependencies.state.transaction?.connection;
+      const snapshot = connection && !this.#lacksFeedback ? await fetchSnapshot(connection) : null;
+      if (snapshot !== null && (await holder.canAdopt(snapshot))) return;
+    }
     if (this.#holder === holder) this.release();
     request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
   }

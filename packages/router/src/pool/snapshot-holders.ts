@@ -22,7 +22,6 @@ export class SnapshotHolder {
   readonly #onEnd: () => void;
   #connection: BackendConnection | null = null;
   #state: 'opening' | 'open' | 'ended' = 'opening';
-  #xmin = '';
   #readerCount = 0;
   #isJoinable = true;
 
@@ -57,21 +56,21 @@ export class SnapshotHolder {
     const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
     const timeouts = Object.keys(getInternalSessionSettings(major)).filter(name => name.endsWith('_timeout'));
     // The comment is for operators who find the transaction in pg_stat_activity.
-    const [row] =
-      await connection.query(`/* understudy: holds a snapshot for reads on replicas */ BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
-      ${timeouts.map(name => `SET LOCAL ${name} = 0;`).join(' ')} SELECT pg_catalog.pg_snapshot_xmin(pg_catalog.pg_current_snapshot())`);
-    this.#xmin = row?.[0] ?? '';
+    await connection.query(`/* understudy: holds a snapshot for reads on replicas */ BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+      ${timeouts.map(name => `SET LOCAL ${name} = 0;`).join(' ')} SELECT`);
     if (this.#state === 'opening') this.#state = 'open';
   }
 
   /**
-   * Resolves to true if this open holder can take over the readers of one that was lost, as in a switchover. It can if
-   * no index has changed since the lost snapshot, and no build may be past its wait. Never rejects.
+   * Resolves to true if this open holder can protect an older `snapshot` (pg_snapshot as text) that has had no holder
+   * for a while, as in a switchover. It can if no index has changed since, and no build may be past its wait. Never
+   * rejects.
    */
-  async canReplace(lost: SnapshotHolder): Promise<boolean> {
+  async canAdopt(snapshot: string): Promise<boolean> {
+    const xmin = snapshot.split(':')[0];
     const sql = `SELECT FROM pg_catalog.pg_index WHERE (indisready AND NOT indisvalid)
-      OR pg_catalog.age(xmin) OPERATOR(pg_catalog.<=) pg_catalog.age(pg_catalog.xid('${lost.#xmin}'::pg_catalog.xid8)) LIMIT 1`;
-    if (this.#state !== 'open' || lost.#xmin === '') return false;
+      OR pg_catalog.age(xmin) OPERATOR(pg_catalog.<=) pg_catalog.age(pg_catalog.xid('${xmin}'::pg_catalog.xid8)) LIMIT 1`;
+    if (this.#state !== 'open') return false;
     return await this.#connection!.query(sql).then(
       rows => rows.length === 0,
       () => (this.#end(), false),
