@@ -14,6 +14,12 @@
 //
 // restore=1 adds an in-place restore, after which no primary may have the data from before it. lossy=1 allows elections
 // without a quorum, and then checks only that. oldvotes=1 lets members vote with the data from before the restore.
+//
+// reader=1 adds a quorum read (src/failover/election/quorum-read.ts), whose floor must be past every write that was
+// acknowledged before the read began. With terms=2, each of these shortcuts leads to a stale read:
+//   reader=cached-rule    the rule was read before the read began
+//   reader=members-first  the members are asked before the rule is read
+//   reader=one-replica    one answer is enough
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
 const on = (name, byDefault) => (opt[name] ?? byDefault) === '1';
@@ -29,6 +35,7 @@ const RESTORE = on('restore', '0'),
 const MAX_TERM = +(opt.terms ?? 3),
   MAX_WRITES = +(opt.entries ?? 2),
   LIMIT = +(opt.limit ?? 9e6);
+const READER = opt.reader;
 const MEMBERS = [0, 1, 2];
 
 // Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that
@@ -64,6 +71,7 @@ const start = {
   writes: 0,
   restored: 0, // The term that a restore began.
   staged: -1, // The member that has yet to swap in the restored data.
+  read: null, // The quorum read in progress; see `readerSteps`.
 };
 const change = (s, f) => {
   const n = {
@@ -228,7 +236,50 @@ function* steps(s) {
       }),
     ];
   if (leads) yield* cohortSteps(s);
+  if (READER) yield* readerSteps(s);
 }
+
+// A read has the writes that it `needs`, its copy of the `rule`, the members that it has `asked`, and its `floor`: the
+// length of the longest WAL among their answers. A read needs the most if it begins just before its first request, so
+// it begins in the step that reads the rule. A read that has a sufficient floor ends, and the next one may begin.
+function* readerSteps(s) {
+  const { read } = s;
+  const advance = fields =>
+    change(s, n => {
+      n.read = { ...read, ...fields };
+      if (hasFloor(n.read) && !findMissedWrite(n)) n.read = null;
+    });
+  const { term, primary, cohort, acks, established } = s.rule;
+  const rule = established && acks > 0 ? { term, primary, cohort, acks } : null;
+  const begun = { needs: s.acknowledged, asked: 0, floor: 0 };
+  if (!read?.needs) {
+    if (READER === 'cached-rule' && !read) {
+      if (rule) yield ['the router caches the rule', advance({ rule })];
+    } else if (!s.acknowledged) return;
+    else if (READER === 'cached-rule' || READER === 'members-first') yield ['a read begins', advance(begun)];
+    else if (rule) yield ['a read begins, and reads the rule', advance({ ...begun, rule })];
+    return;
+  }
+  if (!read.rule && rule) yield ['the read reads the rule', advance({ rule })];
+  const unasked = (read.rule?.cohort ?? others(primary)) & ~read.asked;
+  for (const i of MEMBERS)
+    if (unasked & bit(i))
+      yield [
+        `the read asks ${i}`,
+        advance({ asked: read.asked | bit(i), floor: Math.max(read.floor, s.wal[i].length) }),
+      ];
+}
+
+const hasFloor = ({ rule, asked }) =>
+  rule && asked && (READER === 'one-replica' || isRevocationQuorum(rule, asked & rule.cohort));
+
+// The floor is a position on the timeline of the read's rule, so it covers no write of a later term.
+const findMissedWrite = ({ read, wal }) =>
+  [...read.needs].find(w => {
+    const holder = wal.find(each => each.includes(w));
+    const upToWrite = holder.slice(0, holder.indexOf(w) + 1);
+    return upToWrite.length > read.floor || lastTerm(upToWrite) > read.rule.term;
+  });
 
 // The store makes the primary of an established term the primary of the next one. That member then stops its server,
 // swaps its data, and starts again.
@@ -335,6 +386,8 @@ const violation = s => {
   const { term, primary } = s.rule;
   if (s.restored && s.primaryOf[primary] === term && !s.wal[primary].includes(String(s.restored)))
     return `primary ${primary} of term ${term} has the data from before the restore`;
+  const missed = s.read && hasFloor(s.read) && findMissedWrite(s);
+  if (missed) return `a read misses the acknowledged write ${missed}`;
   const lost = !LOSSY && s.primaryOf[primary] === term && [...s.acknowledged].find(w => !s.wal[primary].includes(w));
   return lost ? `primary ${primary} of term ${term} lacks the acknowledged write ${lost}` : null;
 };
@@ -350,6 +403,7 @@ const key = s =>
     s.rule.term + short(s.rule) + (s.rule.established ? 'e' : '') + s.rule.before.map(short).join(';'),
     s.proposal + s.acknowledged + s.writes,
     `${s.restored}${s.staged}`,
+    s.read ? [s.read.rule && s.read.rule.term + short(s.read.rule), s.read.needs, s.read.asked, s.read.floor] : '',
   ].join('|');
 
 const from = new Map([[key(start), null]]);
