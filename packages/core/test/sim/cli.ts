@@ -19,13 +19,14 @@ const step = args.includes('--slow') ? SLOW_SEED_INTERVAL : 1;
 const first = Math.ceil(Number(option('seed') ?? randomInt(1, 1e9)) / step) * step;
 const count = Number(option('seeds') ?? (option('seed') === undefined ? 1000 : 1));
 const startedMs = performance.now();
-let [violations, failovers, acknowledgements, virtualMs] = [0, 0, 0, 0];
+let [violations, failovers, acknowledgements, floors, virtualMs] = [0, 0, 0, 0, 0];
 
 for (let seed = first; seed < first + count * step; seed += step) {
   const outcome = runSeed(seed, mutation, args.includes('--trace'));
   if (args.includes('--trace')) console.log(outcome.lines.join('\n'));
   failovers += outcome.failovers;
   acknowledgements += outcome.acknowledgements;
+  floors += outcome.floors;
   virtualMs += outcome.virtualMs;
   if (outcome.violation === null) continue;
   violations++;
@@ -41,6 +42,6 @@ for (let seed = first; seed < first + count * step; seed += step) {
 const seconds = (performance.now() - startedMs) / 1000;
 console.log(
   `${count} seeds from ${first}, ${violations} with a violation; ${failovers} elections, ${acknowledgements} acknowledged writes, ` +
-    `${(virtualMs / 3_600_000).toFixed(1)} hours of virtual time in ${seconds.toFixed(1)} s (${(count / seconds).toFixed(0)} seeds/s)`,
+    `${floors} floors of quorum reads, ${(virtualMs / 3_600_000).toFixed(1)} hours of virtual time in ${seconds.toFixed(1)} s (${(count / seconds).toFixed(0)} seeds/s)`,
 );
 process.exitCode = violations > 0 ? 1 : 0;

@@ -1,5 +1,5 @@
-// The invariants that the simulator checks. S codes are safety properties, L liveness, V and U needless failovers, and
-// C the handling of commits in doubt.
+// The invariants that the simulator checks. S codes are safety properties, L liveness, V and U needless failovers,
+// C the handling of commits in doubt, and R quorum reads.
 
 import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../src/cluster/index.ts';
 import { lagBytes, parseAnyApplicationName } from '../../src/cluster/index.ts';
@@ -44,6 +44,8 @@ export class InvariantChecker {
   /** Records that were acknowledged to a client, or visible on a confirmed primary. */
   acknowledged: SimWalRecord[] = [];
   acknowledgements = 0;
+  /** The number of floors that quorum reads have found. */
+  floors = 0;
   failovers = 0;
   #failoversAfterFaults = 0;
   losses: Loss[] = [];
@@ -277,6 +279,22 @@ export class InvariantChecker {
     if (rule.primary !== agent.id || rule.timeline !== agent.postgres.timeline) return;
     const upTo = Math.min(agent.openIndex, agent.postgres.flushed);
     for (let i = Math.max(0, upTo - 20); i < upTo; i++) this.acknowledged.push(wal[i]!);
+  }
+
+  /**
+   * R1: the floor of a quorum read is at or past the commits that were acknowledged before the read began, except for
+   * those whose loss an operator has accepted since.
+   */
+  foundFloor(floor: { readonly timeline: number; readonly lsn: bigint }, needed: readonly SimWalRecord[]): void {
+    this.floors++;
+    const missed = needed.find(
+      record => (record.timeline > floor.timeline || record.endLsn > floor.lsn) && this.acknowledged.includes(record),
+    );
+    if (missed)
+      this.#fail(
+        'R1',
+        `the floor ${floor.lsn} of timeline ${floor.timeline} misses the acknowledged write at ${missed.endLsn} of timeline ${missed.timeline}`,
+      );
   }
 
   /** S7: a member that has voted acknowledges nothing for an older term. */

@@ -28,6 +28,10 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
   'the XID boundary is taken after the promotion': ['C1'],
   'a commit without a response is retried without a status check': ['C2'],
   'initdb runs whenever no member has reported data': ['S13'],
+  'a quorum read uses a cached rule': ['R1'],
+  'a quorum read asks the members before the store': ['R1'],
+  'a quorum read asks one replica': ['R1'],
+  'a quorum read counts a replica that is still replaying after a restart': ['R1'],
 };
 
 /**
@@ -45,6 +49,7 @@ const FIRST_SEED: Readonly<Record<string, number>> = {
   'synchronous_standby_names changes while a store write is unresolved': 4256,
   'the XID boundary is taken after the promotion': 699,
   'initdb runs whenever no member has reported data': 133,
+  'a quorum read counts a replica that is still replaying after a restart': 1800,
 };
 
 describe('the simulator catches each injected bug', () => {

@@ -24,8 +24,11 @@ export class Mutation {
   readonly resolvesSwapFirst: boolean = true;
   readonly hidesHalfClones: boolean = true;
   readonly cancelledCountsAsAcknowledged: boolean = false;
+  readonly answersWhileReplaying: boolean = false;
   /** When the new primary's transaction ID boundary is read. */
   readonly boundaryWhen: 'before-promotion' | 'when-it-is-open' | 'never' = 'before-promotion';
+  /** Where a quorum read gets the rule, and whether it does so before it asks the members. */
+  readonly quorumReadOrder: 'store-first' | 'members-first' | 'cached-rule' = 'store-first';
 
   /** Alters the view that `decide` receives. */
   view(view: AgentView, _agent: SimAgent): AgentView {
@@ -56,6 +59,11 @@ export class Mutation {
   /** Alters how a router resolves a commit that had no response. */
   commitLookup(commitLookup: CommitStatusStep): CommitStatusStep {
     return commitLookup;
+  }
+
+  /** Alters the state from which a quorum read computes its floor. */
+  quorumReadState(state: ClusterState): ClusterState {
+    return state;
   }
 
   halfClone(_postgres: SimPostgres, _source: SimPostgres): void {}
@@ -348,6 +356,27 @@ class InitdbWithoutCreation extends Mutation {
   }
 }
 
+class ReadsWithCachedRule extends Mutation {
+  override readonly quorumReadOrder = 'cached-rule';
+}
+
+class AsksMembersFirst extends Mutation {
+  override readonly quorumReadOrder = 'members-first';
+}
+
+/** The answer of a single replica is a floor. */
+class OneAnswerIsFloor extends Mutation {
+  override quorumReadState(state: ClusterState): ClusterState {
+    const { rule } = state;
+    return rule?.acks ? { ...state, rule: { ...rule, acks: rule.cohort.length } } : state;
+  }
+}
+
+/** A restarted replica answers a quorum read with its replay position. */
+class AnswersWhileReplaying extends Mutation {
+  override readonly answersWhileReplaying: boolean = true;
+}
+
 export const MUTATIONS: Readonly<Record<string, new () => Mutation>> = {
   'a single vote wins an election': OneVoteElects,
   'rules before the current one are ignored': NoJointRules,
@@ -369,6 +398,10 @@ export const MUTATIONS: Readonly<Record<string, new () => Mutation>> = {
   'the XID boundary is taken after the promotion': LateXidBoundary,
   'a commit without a response is retried without a status check': RetriesWithoutStatusCheck,
   'initdb runs whenever no member has reported data': InitdbWithoutCreation,
+  'a quorum read uses a cached rule': ReadsWithCachedRule,
+  'a quorum read asks the members before the store': AsksMembersFirst,
+  'a quorum read asks one replica': OneAnswerIsFloor,
+  'a quorum read counts a replica that is still replaying after a restart': AnswersWhileReplaying,
 };
 
 export const NO_MUTATION: Mutation = new Mutation();

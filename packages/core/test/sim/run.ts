@@ -20,6 +20,7 @@ export interface SimOutcome {
   readonly violation: { readonly code: string; readonly message: string } | null;
   readonly failovers: number;
   readonly acknowledgements: number;
+  readonly floors: number;
   readonly virtualMs: number;
   readonly lines: readonly string[];
 }
@@ -81,6 +82,7 @@ export function runScenario(
     violation,
     failovers: world.checks.failovers,
     acknowledgements: world.checks.acknowledgements,
+    floors: world.checks.floors,
     virtualMs: world.now,
     lines: world.lines,
   });

@@ -32,8 +32,9 @@ async function simulate(first: number, count: number): Promise<string> {
 /** Fails if a seed violates an invariant, or if the clusters did too little for the result to mean anything. */
 export async function expectNoViolation(first: number, count: number): Promise<void> {
   const output = await simulate(first, count);
-  const [, elections, acknowledgements] =
-    / 0 with a violation; (\d+) elections, (\d+) acknowledged/.exec(output) ?? expect.fail(output);
+  const [, elections, acknowledgements, floors] =
+    / 0 with a violation; (\d+) elections, (\d+) acknowledged writes, (\d+) floors/.exec(output) ?? expect.fail(output);
   expect(Number(elections)).toBeGreaterThan(0.4 * count);
   expect(Number(acknowledgements)).toBeGreaterThan(20 * count);
+  expect(Number(floors)).toBeGreaterThan(20 * count);
 }

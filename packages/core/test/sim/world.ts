@@ -19,6 +19,7 @@ import {
 import { SimAgent } from './cluster/agent.ts';
 import { SimNetwork, STORE_NODE } from './cluster/network.ts';
 import { SimPostgres } from './cluster/postgres.ts';
+import { SimQuorumReader } from './cluster/quorum-reader.ts';
 import { SimStore, type StoredReport } from './cluster/store.ts';
 import { runWalReceiver } from './cluster/streaming.ts';
 import { appendRecord, type SimWalRecord } from './cluster/wal.ts';
@@ -67,6 +68,7 @@ export class SimWorld {
   readonly agents = new Map<MemberId, SimAgent>();
   readonly checks: InvariantChecker;
   readonly writers: SimWriters;
+  readonly reader: SimQuorumReader;
   readonly decide = decideNextActions;
   readonly lines: string[] = [];
   readonly #trace: boolean;
@@ -112,6 +114,7 @@ export class SimWorld {
       injectFault(this, { atMs: 0, kind: 'crash-host', target: ids.indexOf(member), other: 0, forMs: lateMs });
     }
     this.writers = new SimWriters(this);
+    this.reader = new SimQuorumReader(this, options.seed);
   }
 
   get now(): number {
