@@ -3,12 +3,16 @@
 //     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3]
 //
 // `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
-// `--proxies 2` runs that many proxies of two workers each behind HAProxy.
+// `--proxies 2` runs that many proxies of two workers each behind HAProxy. The check of outages follows, in which
+// two proxies on several machines serve `strong` reads while the primary is away. `--only levels` and `--only outages`
+// run one of the two parts, and `--only NAME,NAME` runs those faults of `outages.ts`.
 
 import { parseArgs } from 'node:util';
 import { delayRouters } from '../network/delay.ts';
 import { CHECKED_LEVELS } from './checker.ts';
+import { isOutageName, OUTAGES, type OutageName } from './outages.ts';
 import { runConsistency } from './run.ts';
+import { runOutages } from './run-outages.ts';
 
 const { values } = parseArgs({
   options: {
@@ -16,33 +20,62 @@ const { values } = parseArgs({
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '3' },
     proxies: { type: 'string', default: '1' },
+    only: { type: 'string' },
     'delay-ms': { type: 'string' },
   },
 });
 
-if (values['delay-ms'] !== undefined) delayRouters(values['delay-ms']);
-const report = await runConsistency({
-  seed: Number(values.seed),
-  durationMs: Number(values.minutes) * 60_000,
-  replicas: Number(values.replicas),
-  proxies: Number(values.proxies),
-  onLine: line => process.stderr.write(`${line}\n`),
-});
-process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
-process.stderr.write('\nlevel         reads     stale  stale (own)  non-monotonic  over the bound  lost  foreign\n');
-for (const level of CHECKED_LEVELS) {
-  const { reads, stale, staleOwn, nonMonotonic, overBound, lost, foreign } = report.levels[level];
-  if (reads === 0) continue;
-  const cells = [
-    String(reads).padStart(7),
-    String(stale).padStart(9),
-    String(staleOwn).padStart(12),
-    String(nonMonotonic).padStart(14),
-  ];
-  const bound = String(overBound).padStart(15);
-  process.stderr.write(
-    `${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)} ${String(foreign).padStart(8)}\n`,
-  );
+const onLine = (line: string): void => void process.stderr.write(`${line}\n`);
+
+async function checkLevels(): Promise<boolean> {
+  if (values['delay-ms'] !== undefined) delayRouters(values['delay-ms']);
+  const report = await runConsistency({
+    seed: Number(values.seed),
+    durationMs: Number(values.minutes) * 60_000,
+    replicas: Number(values.replicas),
+    proxies: Number(values.proxies),
+    onLine,
+  });
+  process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
+  process.stderr.write('\nlevel         reads     stale  stale (own)  non-monotonic  over the bound  lost  foreign\n');
+  for (const level of CHECKED_LEVELS) {
+    const { reads, stale, staleOwn, nonMonotonic, overBound, lost, foreign } = report.levels[level];
+    if (reads === 0) continue;
+    const cells = [
+      String(reads).padStart(7),
+      String(stale).padStart(9),
+      String(staleOwn).padStart(12),
+      String(nonMonotonic).padStart(14),
+    ];
+    const bound = String(overBound).padStart(15);
+    process.stderr.write(
+      `${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)} ${String(foreign).padStart(8)}\n`,
+    );
+  }
+  return report.clean;
 }
-process.stderr.write(report.clean ? '\nevery promise was kept\n' : '\nPROMISES WERE BROKEN\n');
-process.exitCode = report.clean ? 0 : 1;
+
+async function checkOutages(names: readonly OutageName[]): Promise<boolean> {
+  const report = await runOutages(names, onLine);
+  process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
+  const answered = report.outages.reduce((sum, { readsWithoutPrimary }) => sum + readsWithoutPrimary, 0);
+  onLine(`\n${answered} reads were answered while the primary was away`);
+  for (const problem of report.problems) onLine(problem);
+  return report.problems.length === 0;
+}
+
+const parts = values.only?.split(',') ?? (Number(values.proxies) > 1 ? ['levels', 'outages'] : ['levels']);
+const outages = parts
+  .filter(part => part !== 'levels')
+  .flatMap(part => (part === 'outages' ? Object.keys(OUTAGES) : [part]))
+  .map(name => {
+    if (!isOutageName(name)) throw new Error(`unknown fault ${name}; there are ${Object.keys(OUTAGES).join(', ')}`);
+    return name;
+  });
+const results = [
+  !parts.includes('levels') || (await checkLevels()),
+  outages.length === 0 || (await checkOutages(outages)),
+];
+const isClean = results.every(Boolean);
+onLine(isClean ? '\nevery promise was kept' : '\nPROMISES WERE BROKEN');
+process.exitCode = isClean ? 0 : 1;

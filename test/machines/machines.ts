@@ -3,6 +3,7 @@
 import type { ChildProcess } from 'node:child_process';
 import { mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import type pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { SettingsResponse, StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
 import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
@@ -15,6 +16,8 @@ import { Network } from './network.ts';
 
 /** Eight machines start at once, and two of them clone all data. */
 const START_TIMEOUT_MS = 240_000;
+
+const POSTGRES_PORT = 5433;
 
 type ClockMode = 'one-clock' | 'own-clocks';
 
@@ -77,6 +80,12 @@ export class Machines {
   /** Returns the client connection URL for one of the proxies. */
   url(proxy: 0 | 1 = 0): string {
     return `postgres://postgres:${this.#password}@${this.proxies[proxy]}:5432/postgres`;
+  }
+
+  /** Returns the options of a client that bypasses the proxies, and connects to the member at this address. */
+  directLogin(address: string): pg.ClientConfig {
+    const login = { user: 'postgres', password: this.#password, database: 'postgres' };
+    return { host: address, port: POSTGRES_PORT, ...login, ssl: { ca: this.authority } };
   }
 
   /** The password of the role `postgres`. */
