@@ -13,7 +13,7 @@ export function fixedLookupServers(getAddresses: () => readonly ServerAddress[])
     },
     mark: () => ({ probeId: 0, floor: null }),
     async *list() {
-      yield* list().map(server => ({ server, hasReached: () => true }));
+      yield* list().map(server => ({ server, isFresh: true, hasReached: () => true }));
     },
     waitUntilDecided: () => Promise.resolve(),
     onAvoided: () => () => undefined,

@@ -159,6 +159,21 @@ describe('while the primary is frozen', () => {
     expect((await client.query('COMMIT')).command).toBe('COMMIT');
   });
 
+  test('a transaction whose read has fallen back to the primary goes on, and commits', async () => {
+    const client = await connect();
+    const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
+    await read(client);
+    for (const replica of replicas) await replica.query('SELECT pg_wal_replay_pause()');
+    await write(client);
+    await client.query('BEGIN');
+    await read(client);
+    expect(await lastRoute(client)).toContain(primaryOf(status).id);
+    for (const replica of replicas) await replica.query('SELECT pg_wal_replay_resume()');
+    await freezeMember();
+    expect(await read(client)).toBe(lastId);
+    expect((await client.query('COMMIT')).command).toBe('COMMIT');
+  });
+
   test('a read of a table that was created just before the outage waits for the catalog, not for the primary', async () => {
     const [direct, reader] = [await connectToPrimary(), await connect()];
     await read(reader);

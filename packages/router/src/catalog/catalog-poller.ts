@@ -138,8 +138,10 @@ export class CatalogPoller {
   #scanDurationMs = 0;
   /** The earliest start of the next poll. Polls on demand thereby use at most half of the connection's time. */
   #nextPollAtMs = 0;
-  /** The start of the last successful poll of a primary (monotonic clock). A replica may lag behind. */
-  #primaryPolledAtMs = Number.NEGATIVE_INFINITY;
+  /** The copy has the commits until this time (monotonic clock). A poll of a lagging replica does not advance it. */
+  #completeUntilMs = Number.NEGATIVE_INFINITY;
+  /** The server of the current poll is known to have the commits until this time. */
+  #serverFreshAtMs = Number.NEGATIVE_INFINITY;
   /** The start of the last poll, unless the topology has changed since. A further poll would ask the same server. */
   #attemptedAtMs = Number.NEGATIVE_INFINITY;
   /** Ends the pause between two polls. */
@@ -278,7 +280,7 @@ export class CatalogPoller {
    * those that bypassed the router. Otherwise brings the next poll forward, if that can help.
    */
   confirmChangesUntil(atMs: number): boolean {
-    if (this.#primaryPolledAtMs > atMs) return true;
+    if (this.#completeUntilMs > atMs) return true;
     this.recordUse([]);
     if (this.#attemptedAtMs <= atMs) this.#interruptSleep?.();
     return false;
@@ -455,7 +457,9 @@ export class CatalogPoller {
   async #connectToFirstAvailableServer(): Promise<BackendConnection> {
     const { servers, open } = this.#options;
     let failure: unknown = new Error('there is no server');
-    for await (const { server } of servers.list()) {
+    const listedAtMs = performance.now();
+    for await (const { server, isFresh } of servers.list()) {
+      this.#serverFreshAtMs = isFresh ? listedAtMs : Number.NEGATIVE_INFINITY;
       const existing = this.#connection;
       if (existing?.isLost === false && getServerKey(existing.address) === getServerKey(server)) return existing;
       this.#closeConnection();
@@ -488,10 +492,8 @@ export class CatalogPoller {
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection, this.#index));
     this.#lastActivity = activity;
     this.#polledAtMs = beganAtMs;
-    if (activity !== null) {
-      this.#primaryPolledAtMs = beganAtMs;
-      this.#options.announcePoll?.(this.#digest);
-    }
+    this.#completeUntilMs = activity !== null ? beganAtMs : Math.max(this.#completeUntilMs, this.#serverFreshAtMs);
+    if (activity !== null) this.#options.announcePoll?.(this.#digest);
     this.#unreadTableChanges -= tableChanges;
     this.#unreadStatelessChanges -= statelessChanges;
     this.#markLookedUp(requested, beganAtMs);
@@ -523,7 +525,7 @@ export class CatalogPoller {
     }
     this.renewGraph(this.#index);
     // A statement may have run that code before the router heard of the change, and then no audit followed it.
-    if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#primaryPolledAtMs);
+    if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#completeUntilMs);
     return true;
   }
 

@@ -24,12 +24,15 @@ const PROBE_AFTER_MS = 10;
 /** A server for one lookup. */
 export interface LookupServer {
   readonly server: RoutableServer;
+  /** True if the server is known to have all commits from before the lookup. */
+  readonly isFresh: boolean;
   /** True if the server was known to have the commits from before `mark` when the lookup began. */
   hasReached(mark: ReadBarrier): boolean;
 }
 
 const toFreshServer = (server: RoutableServer): LookupServer => ({
   server,
+  isFresh: true,
   hasReached: () => true,
 });
 
@@ -117,7 +120,11 @@ export class LookupServerChooser {
     const { topology } = this.#positions.view;
     // A standby cluster never has a primary, and its replicas may be copied again from other data.
     if (getStandbyClusterSource(topology) !== null) return toFreshServer(server);
-    return { server, hasReached: ({ floor }) => floor !== null && hasReachedLsnFloor(position, floor, topology) };
+    return {
+      server,
+      isFresh: false,
+      hasReached: ({ floor }) => floor !== null && hasReachedLsnFloor(position, floor, topology),
+    };
   }
 
   /**

@@ -16,6 +16,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
+import { findUnnoticedWrites } from '../continuity/unnoticed-writes.ts';
 import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
@@ -41,6 +42,8 @@ import { StandbyFeedbackWait } from './standby-feedback.ts';
 
 type Components = SessionComponents<
   | 'context'
+  | 'classifier'
+  | 'catalog'
   | 'database'
   | 'client'
   | 'state'
@@ -154,10 +157,14 @@ export class PrimaryDispatcher {
   }
 
   get #canLeaveTransaction(): boolean {
-    const { transaction, status, transactionMayHaveWritten } = this.#components.state;
+    const { state } = this.#components;
+    const { transaction, status } = state;
     if (transaction === null) return status === 'I';
-    const isUntouched = status === 'T' && transaction.canLeavePrimary && !transactionMayHaveWritten;
-    return isUntouched && (transaction.place.kind !== 'on-primary' || this.#canGiveUpConnection);
+    const { kind } = transaction.place;
+    if (status !== 'T' || kind === 'lost' || state.transactionMayHaveWritten) return false;
+    if (kind === 'on-primary' && !this.#canGiveUpConnection) return false;
+    if (findUnnoticedWrites(this.#components) !== 'verified' || state.transactionMayHaveWritten) return false;
+    return transaction.hasOnlySetup || (state.isTransactionReadCommitted && transaction.hasOnlySetupAndReads);
   }
 
   /** True if the session has no state that only its connection to the primary has. */

@@ -77,7 +77,7 @@ export class ReplicaTransactionDispatcher {
     const reason = routeReason('replica-behind', connection.member);
     // A primary that does not answer is no alternative. But a transaction with only setup can start on another replica.
     const { outage } = context.positions.view;
-    const mustStay = outage !== null && !(outage.avoidsPrimary && state.transaction?.canLeavePrimary);
+    const mustStay = outage !== null && !(outage.avoidsPrimary && state.transaction?.hasOnlySetup);
     const waitMs = mustStay ? holdTimeoutMs : freshWaitMs;
     if (this.#canReadBesideTransaction(request))
       return this.#waitForWalReplay(request, connection, waitMs) ?? this.#primary.dispatch(plan, reason);

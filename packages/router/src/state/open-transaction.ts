@@ -154,6 +154,7 @@ class Transaction {
    */
   unrecordedRequests: readonly ClientRequest[] | null = EMPTY_LIST;
   #recordedBytes = 0;
+  #hasFailed = false;
   /** See {@link updateOpenReads}. Null once the transaction has done anything besides reads and `#setupRequests`. */
   #openReads: ReadonlySet<string> | null = NO_READS;
   #setupRequests: readonly RecordedRequest[] = EMPTY_LIST;
@@ -193,15 +194,24 @@ class Transaction {
     this.hasBeenOnPrimary = false;
   }
 
-  /** True if the transaction has done nothing on a primary that {@link leavePrimary} would lose. */
-  get canLeavePrimary(): boolean {
-    return this.hasOnlySetup && this.leadingPrimaryReads === null && this.place.kind !== 'lost';
+  /** True if the transaction has run only setup and plain reads, none of which has failed. */
+  get hasOnlySetupAndReads(): boolean {
+    if (this.replayDisabledReason !== null || this.unnamedPortal === 'suspended' || this.#hasFailed) return false;
+    const descriptions = this.recordedRequests.map(({ request }) => describeRequest(request));
+    return descriptions.every(({ isSetup, isPlainRead }) => isSetup || isPlainRead);
   }
 
-  /** Lets the transaction read on replicas again. The session gives up its connection to the primary. */
+  /**
+   * Lets a transaction that has only setup, or {@link hasOnlySetupAndReads} at READ COMMITTED, read on replicas again.
+   * The session gives up its connection to the primary.
+   */
   leavePrimary(): void {
+    this.recordedRequests = this.recordedRequests.filter(({ request }) => describeRequest(request).isSetup);
+    this.#recordedBytes = this.recordedRequests.reduce((sum, { request }) => sum + request.bytes, 0);
+    this.hasOnlySetup = true;
     if (this.hasBeenOnPrimary) this.restart();
-    this.primaryReason = null;
+    else this.#onChange?.();
+    this.primaryReason = this.leadingPrimaryReads = null;
   }
 
   /** Records a read that may have missed acknowledged commits. */
@@ -332,6 +342,7 @@ class Transaction {
   /** Call this after {@link record}. */
   trackOpenReads(request: ClientRequest, outcome: 'done' | 'suspended' | 'failed'): void {
     const recorded = this.recordedRequests.at(-1);
+    this.#hasFailed ||= outcome === 'failed';
     this.needsNoComparison &&=
       this.hasOnlySetup && outcome !== 'failed' && !recorded?.ranInFailedTransaction && isRepeatableUnseen(request);
     if (this.#openReads === null || outcome === 'failed' || this.hasBeenOnPrimary) this.#openReads = null;
