@@ -110,10 +110,14 @@ export class LookupServerChooser {
     }
   }
 
-  /** The most advanced comes first. */
+  /** The most advanced comes first, but a silent one last. */
   #listReplicas(): readonly ReplicaState[] {
-    const { candidates, primary } = this.#positions.view;
-    return candidates.filter(each => each !== primary).sort((a, b) => compareReplayPositions(b, a));
+    const { candidates, primary, policy } = this.#positions.view;
+    const silentBeforeMs = performance.now() - policy.balance.maxSilenceMs;
+    const rank = ({ observedAtMs }: ReplicaState): number => Number(observedAtMs < silentBeforeMs);
+    return candidates
+      .filter(each => each !== primary)
+      .sort((a, b) => rank(a) - rank(b) || compareReplayPositions(b, a));
   }
 
   #toUnprovenServer({ server, position }: ReplicaState): LookupServer {
