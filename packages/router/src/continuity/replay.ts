@@ -33,16 +33,6 @@ export async function forceTransactionIntoFailedState(connection: BackendConnect
   if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
 }
 
-/**
- * Returns the snapshot of the connection's transaction as text, or null if the query fails. A replica lists no running
- * transactions, so its text equals the primary's only if no write has ended in between.
- */
-export const fetchSnapshot = (connection: BackendConnection): Promise<string | null> =>
-  connection.query('SELECT pg_catalog.pg_current_snapshot()').then(
-    ([row]) => row![0]!,
-    () => null,
-  );
-
 /** Result of replaying a transaction on another server. */
 export type ReplayOutcome =
   /** Every response matched, so the transaction can continue. */

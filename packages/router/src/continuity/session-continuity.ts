@@ -12,6 +12,7 @@ import {
 import { MIXED_SESSIONS } from '@understudy/core/routing';
 import { isEndOfTransaction } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import { fetchSnapshot } from '../backend/snapshot.ts';
 import { type RouterFailure, transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -29,7 +30,7 @@ import {
 } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { resolveLostRequest } from './lost-request.ts';
-import { fetchSnapshot, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
+import { forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
 import { readLocksAfterReplay } from './replay-locks.ts';
 import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';

@@ -17,8 +17,8 @@ import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from 
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type DequeView } from '../backend/deque.ts';
+import { fetchSnapshot } from '../backend/snapshot.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
-import { fetchSnapshot } from '../continuity/replay.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
 import { type ClientRequest } from '../requests/client-request.ts';

@@ -14,7 +14,8 @@ import {
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { fetchSnapshot, forceTransactionIntoFailedState } from '../continuity/replay.ts';
+import { fetchSnapshot } from '../backend/snapshot.ts';
+import { forceTransactionIntoFailedState } from '../continuity/replay.ts';
 import { transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';

@@ -18,7 +18,7 @@ export interface SummaryFacts {
   readonly exceptions: string | undefined;
 }
 
-/** Returns a sentence on what reads do while a router cannot use the primary, if the summary does not already say so. */
+/** Returns a sentence on the reads of a router that cannot use the primary, unless the summary has one. */
 export function describeOutageReads({ router, topology }: StatusInputs): readonly string[] {
   const reads = router.traffic?.outageReads;
   return reads !== undefined && topology.primary.kind !== 'absent'
