@@ -25,6 +25,20 @@ export class RouterFailure extends Error {
     return this.fields.code === '08007';
   }
 
+  /** True if the client of one server would have lost its connection instead, or would not have got one. */
+  get standsForLostConnection(): boolean {
+    return this.origin === 'router' && LOST_CONNECTION_CODES.has(this.fields.code);
+  }
+
+  /**
+   * Returns the form of the failure for a client that has a savepoint. Class 40 lets a framework handle a failure
+   * locally: Active Record 6.1.7 replaces its connection, and runs the rest of the outer block in autocommit mode.
+   */
+  insideSavepoint(): RouterFailure {
+    const isClass40 = this.origin === 'router' && this.fields.code.startsWith('40');
+    return isClass40 ? new RouterFailure({ ...this.fields, code: '57P01' }, this.origin) : this;
+  }
+
   asFatal(): RouterFailure {
     return new RouterFailure({ ...this.fields, severity: 'FATAL' });
   }
@@ -40,6 +54,8 @@ export class RouterFailure extends Error {
     return failuresByMessage.get(message) ?? null;
   }
 }
+
+const LOST_CONNECTION_CODES: ReadonlySet<string> = new Set(['08007', '40001', '53400', '57P01', '57P02', '57P03']);
 
 const failuresByMessage = new WeakMap<Buffer, RouterFailure>();
 
@@ -256,6 +272,13 @@ export const sessionStateLostError = (
     ...(code === '08007' && { detail: 'The outcome of the last transaction is unknown.' }),
     hint: 'Connect again.',
   });
+/** The client has gone on after the loss of a write, without a ROLLBACK or a BEGIN. */
+export const lostWriteIgnoredError = (): RouterFailure =>
+  fatal(
+    '57P01',
+    'terminating connection because its last write may be lost: this statement was not run',
+    'Connect again. After such an error, ROLLBACK or BEGIN keeps the connection.',
+  );
 export const sessionLockOnReplicaError = (): RouterFailure =>
   fatal(
     '0A000',

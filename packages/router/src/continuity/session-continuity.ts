@@ -20,6 +20,7 @@ import { type ClientRequest, getCommitOrRollback, referencedStatements } from '.
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
+import { classifyAfterLostWrite } from '../state/failed-transaction.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import {
@@ -65,7 +66,7 @@ export class SessionContinuity {
 
   /** Returns null if the request can be routed, `blocked` if it must wait, and `dispatched` if it is finished. */
   intercept(request: ClientRequest): 'dispatched' | 'blocked' | null {
-    const { context, state, queue, inFlight } = this.#components;
+    const { context, state, queue, inFlight, responder } = this.#components;
     const progress = request.progress.state;
     if (progress.kind === 'in-doubt')
       return inFlight.size > 0
@@ -74,6 +75,12 @@ export class SessionContinuity {
     // A request of the client starts the replay just as well.
     if (progress.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
     if (request.progress.sentMessageCount > 0 || request.progress.isSkipped) return null;
+    if (state.hasUnacknowledgedLostWrite) {
+      const kind = classifyAfterLostWrite(request);
+      if (kind === 'acknowledges') state.acknowledgeLostWrite();
+      if (kind === 'goes-on' && inFlight.size === 0) responder.closeAfterLostWrite();
+      if (kind === 'goes-on') return 'blocked';
+    }
     if (state.transactionFailure !== null && inFlight.size === 0) state.prepareRollbackOnServer(request);
     const { transaction } = state;
     const isTransactionLost = transaction?.place.kind === 'lost' && !state.hasUnresolvedLoss;

@@ -9,7 +9,7 @@ import { type TransactionStatus } from '@understudy/wire';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import { acceptParse } from '../backend/prepared-statements.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
-import { RouterFailure } from '../errors.ts';
+import { lostWriteIgnoredError, RouterFailure } from '../errors.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import {
   type ClientRequest,
@@ -17,6 +17,7 @@ import {
   getCommitOrRollback,
   skipUnsentMessages,
 } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import {
   type EncodedStatementResult,
   encodeCommandTag,
@@ -26,7 +27,11 @@ import {
   writeLocalResponse,
 } from '../requests/local-response.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { classifyInFailedTransaction, onlySetsOrReleasesSavepoints } from '../state/failed-transaction.ts';
+import {
+  classifyInFailedTransaction,
+  onlySetsOrReleasesSavepoints,
+  setsSavepoint,
+} from '../state/failed-transaction.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
@@ -101,8 +106,9 @@ export class LocalResponder {
   }
 
   #respondAfterFailure(request: ClientRequest): void {
+    const { hasWriteToLose } = this.#state;
     const outcome = this.#state.respondAfterFailure(request);
-    if (outcome instanceof RouterFailure) return this.sendError(request, outcome, this.#state.status);
+    if (outcome instanceof RouterFailure) return this.#report(request, outcome, hasWriteToLose);
     // The loss of the request's connection may have reverted these changes.
     for (const { nameChange } of request.messages) nameChange?.reportOutcome(true, outcome.length);
     this.sendResults(request, outcome.map(encodeCommandTag));
@@ -184,7 +190,8 @@ export class LocalResponder {
       getCommitOrRollback(request) !== null
     )
       return this.fail(request, failure);
-    this.sendError(request, failure, this.#state.markStatementFailed(), connection?.parameters);
+    this.#state.markStatementFailed();
+    this.#report(request, failure, this.#state.hasWriteToLose, connection?.parameters);
   }
 
   /**
@@ -201,15 +208,37 @@ export class LocalResponder {
       return void this.respond(request);
     }
     if (this.#respondWithoutError(request, failure, isUnanswered)) return;
+    const { hasWriteToLose } = state;
     state.markRequestRejected(request, failure);
-    this.sendError(request, failure, state.status);
+    this.#report(request, failure, hasWriteToLose);
   }
 
   /** Like {@link fail}, for a request that was in flight on the lost connection of its transaction. */
   failLost({ request, responseStarted, statusAfter }: InFlightRequest, failure: RouterFailure): void {
     if (this.#respondWithoutError(request, failure, !responseStarted)) return;
+    const { hasWriteToLose } = this.#state;
     this.#state.markRequestLost(failure, statusAfter === 'I' ? 'I' : 'E');
-    this.sendError(request, failure, this.#state.status);
+    this.#report(request, failure, hasWriteToLose);
+  }
+
+  /**
+   * Sends the error for a failure that the state already reflects. If a write is lost, the client must not go on as if
+   * it were stored. `hadWritten` is `hasWriteToLose` from before the failure.
+   */
+  #report(request: ClientRequest, failure: RouterFailure, hadWritten: boolean, parameters?: ReportedParameters): void {
+    const state = this.#state;
+    const losesWrite =
+      failure.standsForLostConnection && (hadWritten || failure.isOutcomeUnknown || describeRequest(request).mayWrite);
+    // Unless ON_ERROR_STOP is set, psql runs the rest of its script after an ERROR, and then exits with 0.
+    if (losesWrite && state.settings.startupSettings.values.get('application_name') === 'psql')
+      return this.#session.fail(failure.asFatal());
+    this.sendError(request, failure, state.status, parameters);
+    if (losesWrite) state.recordLostWrite();
+  }
+
+  /** Ends the session of a client that goes on after a lost write. No request may be in flight. */
+  closeAfterLostWrite(): void {
+    this.#session.fail(lostWriteIgnoredError());
   }
 
   /** Handles the failures in a transaction block for which the client gets no ERROR. Returns false for the others. */
@@ -237,7 +266,8 @@ export class LocalResponder {
     backendParameters: ReportedParameters | null = null,
   ): void {
     this.#state.recordErrorSent(status, failure);
-    this.#client.add(failure.toErrorResponse());
+    const hasSavepoint = status === 'E' && (this.#state.routerSettingScopes.hasSavepoints || setsSavepoint(request));
+    this.#client.add((hasSavepoint ? failure.insideSavepoint() : failure).toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.sendReadyForQuery(request, status);
     request.progress.setSkipped(!request.complete || request.hasNextPart);

@@ -28,6 +28,23 @@ export function classifyInFailedTransaction(request: ClientRequest): FailedTrans
   return isValid && listMentionedCommands(request).every(isExitCommand) ? 'no-statement' : 'other';
 }
 
+/**
+ * Classifies a request that follows a lost write, outside a transaction. On one server, the closed connection stops a
+ * client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN. `neutral`: it runs nothing that could
+ * depend on the write, as with the DEALLOCATE, Close and empty query that drivers send by themselves.
+ */
+export function classifyAfterLostWrite(request: ClientRequest): 'acknowledges' | 'neutral' | 'goes-on' {
+  const acknowledges = (command: string | undefined): boolean => command === 'rollback' || command === 'begin';
+  if (acknowledges(request.statements.map(getCommand)[0])) return 'acknowledges';
+  const isNeutral = (command: string): boolean => acknowledges(command) || command.startsWith('deallocate');
+  // The later messages of an incomplete request would not be classified.
+  const isKnown = request.complete && !request.runsUnknownSql;
+  return isKnown && listMentionedCommands(request).every(isNeutral) ? 'neutral' : 'goes-on';
+}
+
+export const setsSavepoint = ({ statements }: ClientRequest): boolean =>
+  statements.some(each => getCommand(each) === 'savepoint');
+
 export const onlySetsOrReleasesSavepoints = ({ statements }: ClientRequest): boolean =>
   statements.length > 0 && statements.map(getCommand).every(each => each === 'savepoint' || each === 'release');
 

@@ -119,6 +119,10 @@ class State {
    * client has received the error yet.
    */
   #lostTransaction: 'unreported' | 'reported' | null = null;
+  /** True if the open transaction has sent a write that was lost, or was refused because of a loss. */
+  #hasLostWrite = false;
+  /** True from the end of a lost write until the client shows that it has noticed; see `classifyAfterLostWrite`. */
+  hasUnacknowledgedLostWrite = false;
   /** True if the transaction that was dropped last had asked for an advisory lock or a table lock. */
   #hadExplicitLocks = false;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
@@ -175,7 +179,7 @@ class State {
   /** The only place that assigns `status` and `transaction`. */
   #enter(status: TransactionStatus, transaction: OpenTransaction | null = this.transaction): void {
     if (status === this.status && transaction === this.transaction) return;
-    if (status === 'I') this.transactionFailure = null;
+    if (status === 'I') [this.transactionFailure, this.#hasLostWrite] = [null, false];
     this.status = status;
     this.transaction = transaction;
     transaction?.watch(this.#summarize);
@@ -232,6 +236,21 @@ class State {
   recordErrorSent(status: TransactionStatus, failure: RouterFailure): void {
     this.#enter(status);
     if (status === 'E' && failure.origin === 'router') this.transactionFailure ??= failure;
+  }
+
+  /** True if the failure of the open transaction loses a write, also one that no server has received. */
+  get hasWriteToLose(): boolean {
+    return this.transactionMayHaveWritten || this.#hasLostWrite;
+  }
+
+  /** Call this after {@link recordErrorSent}, if that error has reported a lost write. */
+  recordLostWrite(): void {
+    if (this.status === 'I') this.hasUnacknowledgedLostWrite = true;
+    else this.#hasLostWrite = true;
+  }
+
+  acknowledgeLostWrite(): void {
+    this.hasUnacknowledgedLostWrite = false;
   }
 
   /** Records that a newer catalog shows a write among the open transaction's reads. */
@@ -687,8 +706,10 @@ class State {
       // Without an error of the router's, it was PostgreSQL that had failed the lost transaction.
       const outcome = isCommit && failure === null ? ROLLED_BACK : this.predictInLostTransaction(request);
       if (outcome.kind === 'success') {
-        if (outcome.status !== 'I') this.#enter(outcome.status);
-        else if (request.statements.some(isChained)) {
+        if (outcome.status !== 'I') {
+          this.#enter(outcome.status);
+          this.routerSettingScopes.applyStatements(request.statements, false, true);
+        } else if (request.statements.some(isChained)) {
           this.#replaceLostTransaction(request, 'T');
           this.routerSettingScopes.applyStatements(request.statements, false, true);
         } else this.dropTransaction('I');

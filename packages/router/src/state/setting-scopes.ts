@@ -37,6 +37,10 @@ export class RouterSettingScopes {
     this.#sessionValues = defaults;
   }
 
+  get hasSavepoints(): boolean {
+    return this.#savepoints.length > 0;
+  }
+
   get current(): RouterSettings {
     return this.#transactionScope?.current ?? this.#sessionValues;
   }

@@ -1,0 +1,166 @@
+// What a client may do after the router has told it that a write is lost.
+
+import { frontend, readErrorFields } from '@understudy/wire';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
+import {
+  type ProxyFixture,
+  startProxyFixture,
+  testProxyOptions,
+  topologyWithPrimary,
+} from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
+import { WireClient } from '../../../../../test/support/wire-client.ts';
+import { extendedQuery } from '../support/failover-fixture.ts';
+
+const INSERT = 'insert into t values (1)';
+const DELETE = 'delete from t';
+
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyFixture(0);
+  await sql(fixture.primary, 'CREATE TABLE t (i int)');
+});
+afterAll(() => fixture.close());
+
+/** A simple Query, or the messages before a Sync. */
+type Request = string | readonly Buffer[];
+
+/** Returns the command tags, SQLSTATEs and transaction statuses of the responses, up to a FATAL error. */
+async function run(client: WireClient, ...requests: readonly Request[]): Promise<string> {
+  const words: string[] = [];
+  for (const each of requests) {
+    client.send(...(typeof each === 'string' ? [frontend.encodeQuery(each)] : [...each, frontend.SYNC]));
+    for (let isReady = false; !isReady; ) {
+      const { type, frame } = await client.next();
+      const error = type === 'E' ? readErrorFields(frame) : null;
+      if (error?.severity === 'FATAL') {
+        await expect(client.next()).rejects.toThrow('closed');
+        return [...words, 'FATAL', error.code].join(' ');
+      }
+      if (error !== null) words.push(error.code);
+      if (type === 'C' || type === 'Z') words.push(/^[A-Z]+/.exec(frame.toString('latin1', 5))![0]);
+      isReady = type === 'Z';
+    }
+  }
+  return words.join(' ');
+}
+
+async function connect(applicationName = 'app'): Promise<WireClient> {
+  await sql(fixture.primary, 'DELETE FROM t; INSERT INTO t VALUES (0)');
+  const parameters = { application_name: applicationName };
+  const client = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, parameters);
+  onTestFinished(() => client.end());
+  await run(client, 'set understudy.continuity = off', [frontend.encodeParse('s', 'table t')], 'table t');
+  return client;
+}
+
+const nextTerm = (): void =>
+  fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, []));
+const countBackends = async (condition: string): Promise<number> =>
+  (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE ${condition}`)).length;
+const storedRows = async (): Promise<unknown[]> => (await sql(fixture.primary, 'TABLE t')).map(({ i }) => i);
+
+async function loseTransaction(client: WireClient, ...requests: readonly string[]): Promise<void> {
+  await run(client, ...requests);
+  nextTerm();
+  await until('the backend exits', async () => (await countBackends("state = 'idle in transaction'")) === 0);
+}
+
+/** Returns the response to a write whose connection is lost while it waits for a lock. */
+async function loseSingleWrite(client: WireClient): Promise<string> {
+  const blocker = await WireClient.login(fixture.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser);
+  await run(blocker, 'begin', 'lock t');
+  const response = run(client, INSERT);
+  await until('the write waits', async () => (await countBackends("wait_event_type = 'Lock'")) === 1);
+  nextTerm();
+  await response;
+  await sql(
+    fixture.primary,
+    "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE wait_event_type = 'Lock'",
+  );
+  await run(blocker, 'rollback');
+  blocker.end();
+  return await response;
+}
+
+describe.each<[string, (client: WireClient) => Promise<string>, string]>([
+  ['a failed COMMIT', client => loseTransaction(client, 'begin', INSERT).then(() => run(client, 'commit')), '40001 I'],
+  ['a single write with an unknown outcome', loseSingleWrite, '08007 I'],
+])('after %s', (_, lose, error) => {
+  const prepare = (text: string): Request => [frontend.encodeParse('', text)];
+  const CLOSE = [frontend.encodeClose({ kind: 'statement', name: 's' })];
+
+  test.each<[string, readonly Request[], string]>([
+    ['a write', [DELETE], ''],
+    ['a read', ['select 1'], ''],
+    ['a write in the extended protocol', [[extendedQuery(DELETE)]], ''],
+    ['a second COMMIT', ['commit'], ''],
+    ['a write behind what drivers send', ['', [], 'deallocate s', CLOSE, DELETE], 'I I DEALLOCATE I I '],
+    ['a write behind a BEGIN that is only prepared', [prepare('begin'), DELETE], 'I '],
+    ['a write in one string with DEALLOCATE', [`deallocate s; ${DELETE}`], ''],
+  ])('G9: %s is not run, and the connection closes', async (_name, requests, before) => {
+    const client = await connect();
+    expect(await lose(client)).toBe(error);
+    expect(await run(client, ...requests)).toBe(`${before}FATAL 57P01`);
+    expect(await storedRows()).toEqual([0]);
+  });
+
+  test.each<[string, readonly Request[]]>([
+    ['ROLLBACK', ['rollback', DELETE]],
+    ['BEGIN', ['begin', DELETE, 'commit', 'select 1']],
+    ['a prepared BEGIN', [prepare('begin'), [frontend.encodeBind('', ''), frontend.encodeExecute()], DELETE, 'commit']],
+  ])('G9: %s keeps the connection', async (_name, requests) => {
+    const client = await connect();
+    expect(await lose(client)).toBe(error);
+    expect(await run(client, ...requests)).not.toContain('FATAL');
+    expect(await storedRows()).toEqual([]);
+  });
+});
+
+describe('a lost transaction that has only read', () => {
+  const SNAPSHOT = ['begin isolation level repeatable read', 'table t'];
+
+  test.each(['app', 'psql'])('G6: leaves the connection of %s open', async name => {
+    const client = await connect(name);
+    await loseTransaction(client, ...SNAPSHOT);
+    expect(await run(client, 'table t', 'commit', DELETE)).toBe('40001 E 40001 I DELETE I');
+  });
+
+  test('G9: loses a write that follows', async () => {
+    const client = await connect();
+    await loseTransaction(client, ...SNAPSHOT);
+    expect(await run(client, INSERT, 'commit', DELETE)).toBe('40001 E 40001 I FATAL 57P01');
+  });
+});
+
+test('G9: psql is closed as soon as it loses a write', async () => {
+  const inTransaction = await connect('psql');
+  await loseTransaction(inTransaction, 'begin', INSERT);
+  expect(await run(inTransaction, 'select 1')).toBe('FATAL 40001');
+  expect(await loseSingleWrite(await connect('psql'))).toBe('FATAL 08007');
+});
+
+test('G9: a write that outlasts the hold timeout counts as lost, and a read does not', async () => {
+  const [writer, reader] = [await connect(), await connect()];
+  await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 1 }));
+  onTestFinished(async () => void (await fixture.proxy.reload(testProxyOptions({}))));
+  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'nobody was elected' } });
+  const responses = [await run(writer, INSERT), await run(reader, 'table t')];
+  await fixture.proxy.reload(testProxyOptions({}));
+  nextTerm();
+  expect(responses).toEqual(['57P03 I', '57P03 I']);
+  expect([await run(reader, 'table t'), await run(writer, DELETE)]).toEqual(['SELECT I', 'FATAL 57P01']);
+});
+
+test.each<[string, readonly string[], readonly string[], string]>([
+  ['set before the loss', ['savepoint a'], [INSERT, 'rollback to a', INSERT], '57P01 E ROLLBACK T 57P01 E'],
+  ['set after the loss', [], ['savepoint a', INSERT], 'SAVEPOINT T 57P01 E'],
+  ['set in the same request', [], [`savepoint a; ${INSERT}`], '57P01 E'],
+  ['that was released', ['savepoint a'], ['release a', INSERT], 'RELEASE T 40001 E'],
+])('G9: the code of a lost transaction depends on a savepoint %s', async (_, before, after, expected) => {
+  const client = await connect();
+  await loseTransaction(client, 'begin isolation level repeatable read', INSERT, ...before);
+  expect(await run(client, ...after, 'commit')).toBe(`${expected} 40001 I`);
+});
