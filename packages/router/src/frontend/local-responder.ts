@@ -45,20 +45,27 @@ import type { SessionContext } from './session-context.ts';
  */
 const INVALID_SQL = 'a statement of this transaction has failed in the router';
 
+/** Implemented by `Session`. */
+interface ClientSession {
+  fail(failure: RouterFailure): void;
+  /** True if the client has prepared a statement whose name begins with `prefix`. */
+  hasStatementWithPrefix(prefix: string): boolean;
+}
+
 /** Sends one client the responses that the router generates itself. */
 export class LocalResponder {
   readonly #context: SessionContext;
   readonly #state: SessionState;
   readonly #client: ClientStream;
   readonly #login: PoolUser;
-  readonly #session: { fail(failure: RouterFailure): void };
+  readonly #session: ClientSession;
 
   constructor(
     context: SessionContext,
     state: SessionState,
     client: ClientStream,
     login: PoolUser,
-    session: { fail(failure: RouterFailure): void },
+    session: ClientSession,
   ) {
     this.#session = session;
     this.#context = context;
@@ -229,11 +236,18 @@ export class LocalResponder {
     const state = this.#state;
     const losesWrite =
       failure.standsForLostConnection && (hadWritten || failure.isOutcomeUnknown || describeRequest(request).mayWrite);
-    // Unless ON_ERROR_STOP is set, psql runs the rest of its script after an ERROR, and then exits with 0.
-    if (losesWrite && state.settings.startupSettings.values.get('application_name') === 'psql')
-      return this.#session.fail(failure.asFatal());
+    if (losesWrite && this.#goesOnByItself) return this.#session.fail(failure.asFatal());
     this.sendError(request, failure, state.status, parameters);
     if (losesWrite) state.recordLostWrite();
+  }
+
+  /** True for the clients that only a closed connection stops. */
+  get #goesOnByItself(): boolean {
+    const { settings, status } = this.#state;
+    // Unless ON_ERROR_STOP is set, psql runs the rest of its script after an ERROR, and then exits with 0.
+    if (settings.startupSettings.values.get('application_name') === 'psql') return true;
+    // DBD::Pg 3.16 rolls a failed transaction back in order to deallocate a statement, and then begins another one.
+    return status === 'E' && this.#session.hasStatementWithPrefix('dbdpg_');
   }
 
   /** Ends the session of a client that goes on after a lost write. No request may be in flight. */

@@ -145,6 +145,10 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     this.#limits = limits;
   }
 
+  hasStatementWithPrefix(prefix: string): boolean {
+    return this.#statementNames.hasNameWithPrefix(prefix);
+  }
+
   /** The size of the client's prepared statements. */
   get statementBytes(): number {
     return this.#statementNames.totalBytes;

@@ -69,6 +69,10 @@ export class PreparedStatementNames {
     return this.#namedBytes + sizeOf('', this.get(''));
   }
 
+  hasNameWithPrefix(prefix: string): boolean {
+    return [...this.#bindings.keys()].some(name => name.startsWith(prefix));
+  }
+
   /** Number of named statements. A removed statement counts until its removal is confirmed. */
   get namedCount(): number {
     return this.#bindings.size - (this.#bindings.has('') ? 1 : 0);

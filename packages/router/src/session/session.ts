@@ -528,6 +528,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.client.parameters.get('application_name');
   }
 
+  hasStatementWithPrefix(prefix: string): boolean {
+    return this.#reader.hasStatementWithPrefix(prefix);
+  }
+
   /** Visits the connections that this client has to itself. */
   forEachBackend(visit: (connection: BackendConnection) => void): void {
     this.#components.backends.forEach(visit);

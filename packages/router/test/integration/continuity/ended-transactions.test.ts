@@ -71,10 +71,10 @@ const CLOSE = frontend.encodeClose({ kind: 'statement', name: 's' });
 const EXECUTE: Request = [frontend.encodeBind('', 'end'), frontend.encodeExecute()];
 
 describe.each([
-  { cause: 'a lost connection', continuity: 'off', code: '40001' },
-  { cause: 'a failed replay', continuity: 'on', code: '40001' },
-  { cause: 'a limit of the router', continuity: 'on', code: '54000' },
-])('after $cause', ({ continuity, code }) => {
+  { cause: 'a lost connection', continuity: 'off', code: '40001', codeInSavepoint: '57P01' },
+  { cause: 'a failed replay', continuity: 'on', code: '40001', codeInSavepoint: '57P01' },
+  { cause: 'a limit of the router', continuity: 'on', code: '54000', codeInSavepoint: '54000' },
+])('after $cause', ({ continuity, code, codeInSavepoint }) => {
   describe.each([oneByOne, pipeline].map(send => [send.name, send] as const))('%s', (_name, send) => {
     test.each<[string, readonly Request[], string]>([
       ['each statement fails', ['select 1', 'deallocate s', 'release a; commit', 'commit'], '! E ! E ! E ! I'],
@@ -95,7 +95,9 @@ describe.each([
       if (code !== '54000') await loseConnections();
       const retry = ['begin', 'insert into t values (2)', 'commit'];
       const responses = await send(client, code === '54000' ? TOO_LARGE : 'select 1', ...requests, ...retry);
-      expect(responses).toBe(`! E ${expected} BEGIN T INSERT T COMMIT I`.replaceAll('!', code));
+      expect(responses).toBe(
+        `! E ${expected} BEGIN T INSERT T COMMIT I`.replaceAll('! E', `${codeInSavepoint} E`).replaceAll('!', code),
+      );
       expect(await storedRows()).toEqual([2]);
     });
   });
@@ -104,7 +106,7 @@ describe.each([
 describe.each(['off', 'on'])('a lost transaction with continuity %s acts as a doomed SERIALIZABLE one', continuity => {
   test.each<[string, readonly Request[], string]>([
     ['it unwinds after an error', ['table t', 'rollback to a', 'release a', 'commit'], '! E ROLLBACK T RELEASE T ! I'],
-    ['it unwinds first', ['rollback to a; release a', 'table t', 'rollback'], 'ROLLBACK RELEASE T ! E ROLLBACK I'],
+    ['it unwinds first', ['rollback to a; release a', 'table t', 'rollback'], 'ROLLBACK RELEASE T 40001 E ROLLBACK I'],
     ['it nests further', ['savepoint b', 'release b', 'release a; commit'], 'SAVEPOINT T RELEASE T ! I'],
     ['a failed one sets no savepoint', ['table t', 'savepoint b', 'release a', 'rollback'], '! E ! E ! E ROLLBACK I'],
     ['it ends after a savepoint', ['table t', 'rollback to a; rollback'], '! E ROLLBACK ROLLBACK I'],
@@ -121,8 +123,8 @@ describe.each(['off', 'on'])('a lost transaction with continuity %s acts as a do
   ])('G9: %s', async (_, requests, expected) => {
     const client = await begin(continuity);
     await loseConnections();
-    const responses = await oneByOne(client, ...requests, 'insert into t values (2)');
-    expect(responses).toBe(`${expected} INSERT I`.replaceAll('!', '40001'));
+    const responses = await oneByOne(client, ...requests, 'rollback', 'insert into t values (2)');
+    expect(responses).toBe(`${expected} ROLLBACK I INSERT I`.replaceAll('! E', '57P01 E').replaceAll('!', '40001'));
     expect(await storedRows()).toEqual([2]);
   });
 });
@@ -162,7 +164,7 @@ test.each<[string, Request, readonly Request[], string]>([
 test('G6: a client that rolls back to a savepoint does not go on without its locks', async () => {
   const client = await begin();
   await oneByOne(client, 'select pg_advisory_xact_lock(1)', 'savepoint b');
-  expect(await loseInFlight(() => pipeline(client, 'table t'))).toBe('40001 E');
+  expect(await loseInFlight(() => pipeline(client, 'table t'))).toBe('57P01 E');
   expect(await pipeline(client, 'rollback to b')).toBe('ROLLBACK T');
   expect(readErrorFields((await client.until('E')).at(-1)!.frame)).toMatchObject({ severity: 'FATAL', code: '57P01' });
 });
@@ -172,7 +174,7 @@ test.each(['savepoint b', 'release a'])(
   async text => {
     const client = await begin('off');
     await oneByOne(client, 'select from t for update');
-    expect(await loseInFlight(() => pipeline(client, text))).toBe('40001 E');
+    expect(await loseInFlight(() => pipeline(client, text))).toBe('57P01 E');
     expect(await oneByOne(client, 'rollback to a', 'rollback')).toBe('ROLLBACK T ROLLBACK I');
   },
 );
@@ -233,7 +235,7 @@ test('G6: a DEALLOCATE on the server takes no lock for whose loss the session wo
   const client = await begin('off');
   await oneByOne(client, 'savepoint b; deallocate s; release b');
   await loseConnections();
-  expect(await oneByOne(client, 'commit', 'select 1')).toBe('40001 I SELECT I');
+  expect(await oneByOne(client, 'commit', 'rollback', 'select 1')).toBe('40001 I ROLLBACK I SELECT I');
 });
 
 test('a rollback to a savepoint recovers from a limit of the router, but not from a lost connection', async () => {
@@ -305,7 +307,7 @@ describe('a commit whose outcome is unknown', () => {
       await interrupt();
       expect(await readError(client)).toMatchObject({ severity: 'ERROR', code: '08007' });
       await client.untilReady();
-      expect(await oneByOne(client, 'select 1')).toBe('SELECT I');
+      expect(await oneByOne(client, 'rollback', 'select 1')).toBe('ROLLBACK I SELECT I');
     });
   });
 });

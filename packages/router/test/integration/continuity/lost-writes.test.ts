@@ -142,6 +142,13 @@ test('G9: psql is closed as soon as it loses a write', async () => {
   expect(await loseSingleWrite(await connect('psql'))).toBe('FATAL 08007');
 });
 
+test('G9: so is DBD::Pg, if it has a statement that it would deallocate', async () => {
+  const client = await connect();
+  await run(client, [frontend.encodeParse('dbdpg_p1_1', INSERT)]);
+  await loseTransaction(client, 'begin', INSERT);
+  expect(await run(client, INSERT)).toBe('FATAL 40001');
+});
+
 test('G9: a write that outlasts the hold timeout counts as lost, and a read does not', async () => {
   const [writer, reader] = [await connect(), await connect()];
   await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 1 }));
