@@ -5,6 +5,7 @@
 // - requests that arrive after the router has failed the session's transaction
 // - requests that the router fails with an error of its own
 
+import { statementsMayWrite } from '@understudy/sql';
 import { type TransactionStatus } from '@understudy/wire';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import { acceptParse } from '../backend/prepared-statements.ts';
@@ -234,8 +235,9 @@ export class LocalResponder {
    */
   #report(request: ClientRequest, failure: RouterFailure, hadWritten: boolean, parameters?: ReportedParameters): void {
     const state = this.#state;
-    const losesWrite =
-      failure.standsForLostConnection && (hadWritten || failure.isOutcomeUnknown || describeRequest(request).mayWrite);
+    // A driver that fails to prepare a write never sends it.
+    const isWrite = describeRequest(request).mayWrite || request.texts.some(({ parsed }) => statementsMayWrite(parsed));
+    const losesWrite = failure.standsForLostConnection && (hadWritten || isWrite || failure.isOutcomeUnknown);
     if (losesWrite && this.#goesOnByItself) return this.#session.fail(failure.asFatal());
     this.sendError(request, failure, state.status, parameters);
     if (losesWrite) state.recordLostWrite();

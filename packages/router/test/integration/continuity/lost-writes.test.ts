@@ -128,10 +128,13 @@ describe('a lost transaction that has only read', () => {
     expect(await run(client, 'table t', 'commit', DELETE)).toBe('40001 E 40001 I DELETE I');
   });
 
-  test('G9: loses a write that follows', async () => {
+  test.each<[string, Request]>([
+    ['follows', INSERT],
+    ['is only prepared', [frontend.encodeParse('', INSERT)]],
+  ])('G9: loses a write that %s', async (_, write) => {
     const client = await connect();
     await loseTransaction(client, ...SNAPSHOT);
-    expect(await run(client, INSERT, 'commit', DELETE)).toBe('40001 E 40001 I FATAL 57P01');
+    expect(await run(client, write, 'commit', DELETE)).toBe('40001 E 40001 I FATAL 57P01');
   });
 });
 
