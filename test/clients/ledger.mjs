@@ -56,6 +56,15 @@ const libraries = {
       run: (db, text) => db.$executeRawUnsafe(text),
     };
   },
+  async postgres() {
+    const { default: postgres } = await import('postgres');
+    return {
+      db: postgres({ max: 1, onnotice: ignore }),
+      begin: (db, work) => db.begin(work),
+      nest: (tx, work) => tx.savepoint(work),
+      run: (db, text) => db.unsafe(text),
+    };
+  },
   async sequelize() {
     const { Sequelize } = await import('sequelize');
     const db = new Sequelize(url, { logging: false });
@@ -80,14 +89,23 @@ const libraries = {
 
 const { db, begin, nest = begin, run } = await libraries[name]();
 for await (const token of createInterface(process.stdin)) {
-  const insert = (tx, table) => run(tx, `insert into ${table} (token) values ('${token}')`);
+  const insert = async (tx, table) => await run(tx, `insert into ${table} (token) values ('${token}')`);
+  const insertNested = async tx => await nest(tx, inner => insert(inner, 'credits'));
+  const transactions = {
+    async nested(tx) {
+      await insert(tx, 'debits');
+      await insertNested(tx);
+    },
+    async caught(tx) {
+      await insert(tx, 'debits');
+      for (let row = 0; row < 2; row++) await insertNested(tx).catch(console.error);
+    },
+    async careless(tx) {
+      for (const table of ['debits', 'credits']) await insert(tx, table).catch(console.error);
+    },
+  };
   try {
-    if (shape === 'autocommit') await insert(db, 'debits');
-    else
-      await begin(db, async outer => {
-        await insert(outer, 'debits');
-        await nest(outer, inner => insert(inner, 'credits'));
-      });
+    await (shape === 'autocommit' ? insert(db, 'debits') : begin(db, transactions[shape]));
     print('committed');
   } catch (error) {
     print(error.constructor.name, (error.cause ?? error.original ?? error).code ?? '');

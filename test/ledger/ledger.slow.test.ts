@@ -1,11 +1,12 @@
 import { describe, expect, test } from 'vitest';
 import { debianVersion } from '../apps/software.ts';
 import { has, reportMissing } from '../support/requirements.ts';
+import { COMMITTED } from './application.ts';
 import { FAULTS } from './faults.ts';
 import { type LedgerEntry, runLedger } from './run.ts';
 import type { Route } from './servers.ts';
 import { isHarmed } from './verdict.ts';
-import { COMMITTED, WRITERS } from './writers.ts';
+import { WRITERS } from './writers.ts';
 
 const select = <Item extends { name: string }>(items: readonly Item[], names: readonly string[]): Item[] =>
   items.filter(({ name }) => names.includes(name));
@@ -18,9 +19,13 @@ function play(route: Route, faults: readonly string[], names: readonly string[])
 
 /** These drivers ignore the errors of their own requests. */
 const CARELESS = ['pdo', 'dbd-pg', 'odbc'];
-const packages = select(WRITERS, CARELESS).flatMap(({ software }) => software.debian ?? []);
 
-test.runIf(has('dpkg-query') && reportMissing(packages.filter(name => debianVersion(name) === null)))(
+function areInstalled(names: readonly string[]): boolean {
+  const packages = select(WRITERS, names).flatMap(({ software }) => software.debian ?? []);
+  return has('dpkg-query') && reportMissing(packages.filter(name => debianVersion(name) === null));
+}
+
+test.runIf(areInstalled(CARELESS))(
   'G2, G9: PDO, DBD::Pg and psqlODBC report a commit exactly if it is stored',
   async () => {
     const entries = await play('no-replay', ['kill'], CARELESS);
@@ -29,6 +34,29 @@ test.runIf(has('dpkg-query') && reportMissing(packages.filter(name => debianVers
       ({ request, outcome }) => request.includes('DEALLOCATE') && outcome !== COMMITTED,
     );
     expect(new Set(lostAtDeallocate.map(({ writer }) => writer.name))).toEqual(new Set(CARELESS));
+  },
+);
+
+const PSQL = ['psql-transaction', 'psql-careless'];
+
+test.runIf(areInstalled(PSQL))('G9: a psql script stops at a lost write, and its exit code says so', async () => {
+  const entries = await play('no-replay', ['kill'], PSQL);
+  expect(entries.filter(isHarmed)).toEqual([]);
+  const lostAtSecondRow = entries.filter(({ request }) => request.includes('credits'));
+  expect(lostAtSecondRow.map(({ outcome }) => outcome)).toEqual(['exit code 2', 'exit code 2']);
+});
+
+const ACTIVE_RECORD = ['active-record-caught', 'active-record-caught-repeatable'];
+
+test.runIf(areInstalled(ACTIVE_RECORD))(
+  'G9: Active Record stores all rows or none if the application rescues around each savepoint',
+  async () => {
+    const entries = await play('no-replay', ['kill'], ACTIVE_RECORD);
+    expect(entries.filter(isHarmed)).toEqual([]);
+    const lostInSavepoint = entries.filter(
+      ({ request, outcome }) => request.includes('credits') && outcome !== COMMITTED,
+    );
+    expect(new Set(lostInSavepoint.map(({ writer }) => writer.name))).toEqual(new Set(ACTIVE_RECORD));
   },
 );
 

@@ -1,8 +1,8 @@
 // The ledger test: what an application saw succeed is stored once, what it saw fail is not stored, and it works again
 // when the fault has ended.
 //
-//     npm run check -- ledger [--only pdo,libraries] [--faults kill,outage] [--routes replay,no-replay,direct]
-//                             [--against CHECKOUT] [--verbose]
+//     npm run check -- ledger [--only 'pdo,psql-*,libraries'] [--faults kill,outage]
+//                             [--routes replay,no-replay,direct] [--against CHECKOUT] [--verbose]
 //
 // The route `direct` is for comparison, and cannot fail the check. verdict.ts has the rule for the other routes.
 
@@ -10,11 +10,15 @@ import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { condaBin, install } from '../apps/software.ts';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
+import { COMMITTED } from './application.ts';
 import { FAULTS } from './faults.ts';
 import { type LedgerEntry, runLedger } from './run.ts';
 import { ROUTES } from './servers.ts';
 import { findFailures, isHarmed } from './verdict.ts';
-import { COMMITTED, DRIVERS, LIBRARIES, WRITERS } from './writers.ts';
+import { DRIVERS, LIBRARIES, WRITERS } from './writers.ts';
+
+/** Each writer has a process on each route, and all of them together would need too much memory. */
+const WRITERS_PER_CLUSTER = 48;
 
 const namesOf = (items: readonly { name: string }[]): string[] => items.map(({ name }) => name);
 
@@ -28,10 +32,15 @@ const { values } = parseArgs({
   },
 });
 
+/** In the list's names, `*` stands for any text. */
 function select<Item>(list: string, items: readonly Item[], known: readonly string[]): readonly Item[] {
-  const unknown = list.split(',').find(name => !known.includes(name));
-  if (unknown !== undefined) throw new Error(`${unknown} is not one of ${known.join(', ')}`);
-  return items.filter((_, index) => list.split(',').includes(known[index]!));
+  const matches = list.split(',').flatMap(pattern => {
+    const names = known.filter(name => new RegExp(`^${pattern.replaceAll('*', '.*')}$`).test(name));
+    if (names.length === 0) throw new Error(`${pattern} is not one of ${known.join(', ')}`);
+    return names;
+  });
+  const selected = new Set(matches);
+  return items.filter((_, index) => selected.has(known[index]!));
 }
 
 function describeCase(entry: LedgerEntry): string {
@@ -57,9 +66,15 @@ for (const { software, build } of writers) {
   install(software);
   build?.();
 }
-// The routes run side by side, because they mostly wait for their clusters.
 const settings = { binDir: condaBin('postgresql') };
-const runs = await Promise.allSettled(routes.map(route => runLedger({ route, writers, faults, bin, settings })));
+const runs: PromiseSettledResult<readonly LedgerEntry[]>[] = [];
+for (let start = 0; start < writers.length; start += WRITERS_PER_CLUSTER) {
+  const group = writers.slice(start, start + WRITERS_PER_CLUSTER);
+  // The routes run side by side, because they mostly wait for their clusters.
+  runs.push(
+    ...(await Promise.allSettled(routes.map(route => runLedger({ route, writers: group, faults, bin, settings })))),
+  );
+}
 const entries = runs.flatMap(run => (run.status === 'fulfilled' ? run.value : []));
 const failures = findFailures(entries);
 

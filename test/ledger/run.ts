@@ -8,10 +8,11 @@ import { TestCluster } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
 import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { type Application, COMMITTED, compareRows, dependentToken, type Rows, type WrongRows } from './application.ts';
 import type { Fault, Round } from './faults.ts';
 import { type HeldRequest, Relay } from './relay.ts';
 import { type Route, Servers } from './servers.ts';
-import { type Application, COMMITTED, type Writer } from './writers.ts';
+import type { Writer } from './writers.ts';
 
 const LATER_WRITES = 20;
 /** More than a stack has threads, each of which may have a closed connection. */
@@ -40,7 +41,7 @@ export interface LedgerEntry {
   /** See `Application`. */
   readonly outcome: string;
   /** How the stored rows contradict the outcome, or null. */
-  readonly wrongRows: 'not stored' | 'stored in part' | 'stored twice' | 'stored despite an error' | null;
+  readonly wrongRows: WrongRows | null;
   /** The failures among the writes that followed on the healthy cluster. */
   readonly laterErrors: readonly string[];
   /** See `Relay`. These three end with the outcome. */
@@ -55,10 +56,9 @@ interface Participant {
   readonly database: string;
   readonly relay: Relay;
   readonly application: Application;
-  /** Returns the number of rows that contain the token. */
-  readonly countRows: (token: string) => Promise<number>;
-  /** That number for a write that nothing has disturbed. */
-  readonly expectedRows: number;
+  readonly countRows: (token: string) => Promise<Rows>;
+  /** The rows of a write that nothing has disturbed. */
+  readonly expectedRows: Rows;
 }
 
 interface Attempt {
@@ -153,10 +153,14 @@ class LedgerRun {
         database,
       );
       const rows = tables.map(table => `select t::text from ${table['name']} t`).join(' union all ');
-      const countRows = async (text: string): Promise<number> =>
-        (await servers.query(`select from (${rows}) r where strpos(t, '${text}') > 0`, database)).length;
+      const countRows = async (text: string): Promise<Rows> => {
+        const found = await servers.query(`select t from (${rows}) r where strpos(t, '${text}') > 0`, database);
+        const dependent = found.filter(row => row['t']!.includes(dependentToken(text))).length;
+        return { first: found.length - dependent, dependent };
+      };
       const expectedRows = await countRows(token);
-      if (outcome !== COMMITTED || expectedRows === 0) throw new Error(`${writer.name} stores nothing: ${outcome}`);
+      if (outcome !== COMMITTED || expectedRows.first === 0)
+        throw new Error(`${writer.name} stores nothing: ${outcome}`);
       const participant = { writer, role, database, relay, application, countRows, expectedRows };
       await this.#startAndPlay(others, [...started, participant]);
     });
@@ -218,13 +222,6 @@ class LedgerRun {
     const { route } = this.#servers;
     return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, ...wire };
   }
-}
-
-function compareRows(rows: number, expected: number, outcome: string, isInDoubt = false): LedgerEntry['wrongRows'] {
-  if (rows > expected) return 'stored twice';
-  if (rows === 0) return outcome === COMMITTED ? 'not stored' : null;
-  if (rows < expected) return 'stored in part';
-  return outcome === COMMITTED || isInDoubt ? null : 'stored despite an error';
 }
 
 /** The writers must be installed and built. Rejects if an application fails without a fault. */

@@ -13,16 +13,9 @@ import { laravel } from '../apps/stacks/laravel.ts';
 import { PHP_PACKAGES } from '../apps/stacks/php.ts';
 import { CLIENTS_DIRECTORY, installDrivers } from '../clients/drivers.ts';
 import { DEBIAN_GOPATH, systemPath } from '../support/requirements.ts';
+import { type Application, COMMITTED } from './application.ts';
 import { Script } from './script.ts';
-
-export const COMMITTED = 'committed';
-
-export interface Application {
-  /** Stores the token. Resolves to {@link COMMITTED}, or to the error that the application got. */
-  write(token: string): Promise<string>;
-  /** Makes a script begin its next write in a new process. A stack keeps running. */
-  stop(): void;
-}
+import { driveSteps, type StepShape } from './steps.ts';
 
 export interface Writer extends Pick<Stack, 'name' | 'software' | 'describe'> {
   /** Scripts share a database, in which each has a schema. */
@@ -74,26 +67,77 @@ const fromScript = (name: string, software: Software, argv: Command['argv'], des
 });
 
 /**
- * How a script writes: to both tables in one transaction, to the second in a nested transaction, the same while it
- * ignores an error of the nested one, or to one table without a transaction.
+ * How a script writes:
+ *
+ * - `transaction`: to both tables in one transaction.
+ * - `nested`: to the second table in a nested transaction.
+ * - `autocommit`: to one table without a transaction.
+ * - `caught`: two rows of the second table in a savepoint each. After an error there, it goes on with the next row.
+ * - `careless`: as `transaction`, but it goes on after each error, and reports what the commit returns. A script that
+ *   holds one connection then makes a dependent write without a transaction. A library would give that write a new
+ *   connection, so not even a server's crash would stop it.
+ * - `careless-autocommit`: to one table, and then the dependent write, both without a transaction.
  */
-type Shape = 'transaction' | 'nested' | 'caught' | 'autocommit';
+type Shape = 'transaction' | 'nested' | 'autocommit' | StepShape;
+
+const atRepeatableRead = (writer: Writer): Writer => ({
+  ...writer,
+  name: `${writer.name}-repeatable`,
+  describe: () => `${writer.describe()}, repeatable read`,
+  async run(site, work) {
+    // As the role's default, the level needs no code in the scripts.
+    await site.runAsSuperuser(
+      `alter role ${site.database.username} set default_transaction_isolation = 'repeatable read'`,
+    );
+    await writer.run(site, work);
+  },
+});
+
+/** The router replays no transaction at REPEATABLE READ, so these also meet its errors with the default settings. */
+const withIsolationLevels = (shape: Shape, writer: Writer): Writer[] =>
+  shape === 'caught' || shape === 'careless' ? [writer, atRepeatableRead(writer)] : [writer];
 
 /** Returns a writer for each shape, which the script gets as its last argument. */
 const inShapes = (
   shapes: readonly Shape[],
   ...[name, software, argv, describe, build]: [...Parameters<typeof fromScript>, build?: () => void]
 ): Writer[] =>
-  shapes.map(shape => ({
-    ...fromScript(`${name}-${shape}`, software, [...argv, shape], () => `${describe()}, ${shape}`),
-    ...(build && { build }),
-  }));
+  shapes.flatMap(shape =>
+    withIsolationLevels(shape, {
+      ...fromScript(`${name}-${shape}`, software, [...argv, shape], () => `${describe()}, ${shape}`),
+      ...(build && { build }),
+    }),
+  );
+
+/** Returns a writer for each application of steps.ts. The command runs their steps. */
+const inSteps = (
+  ...[name, software, argv, describe, build]: [...Parameters<typeof fromScript>, build?: () => void]
+): Writer[] =>
+  (['careless', 'careless-autocommit', 'caught'] as const).flatMap(shape => {
+    const writer = fromScript(`${name}-${shape}`, software, argv, () => `${describe()}, ${shape}`);
+    return withIsolationLevels(shape, {
+      ...writer,
+      ...(build && { build }),
+      run: (site, work) => writer.run(site, running => work(driveSteps(running, shape))),
+    });
+  });
+
+/** Returns the writers of a driver that has a script of the same name in ./drivers and in ./drivers/steps. */
+const fromDriver = (
+  name: string,
+  software: Software,
+  command: (folder: string) => Command['argv'],
+  describe: () => string,
+): Writer[] => [
+  fromScript(name, software, command(script('')), describe),
+  ...inSteps(name, software, command(script('steps/')), describe),
+];
 
 const script = (name: string): string => fileURLToPath(new URL(`drivers/${name}`, import.meta.url));
 const { devDependencies } = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8'));
 const { dependencies } = JSON.parse(readFileSync(join(CLIENTS_DIRECTORY, 'package.json'), 'utf8'));
 
-const compiled = (source: string): string => join(CACHE, `ledger-${source}.out`);
+const compiled = (source: string): string => join(CACHE, `ledger-${source.replace('/', '-')}.out`);
 
 /** Compiles a script, unless its program is newer. `command` lacks the output and the source. */
 function compile(source: string, [compiler, ...args]: Command['argv'], ...libraries: string[]): void {
@@ -105,54 +149,54 @@ function compile(source: string, [compiler, ...args]: Command['argv'], ...librar
 }
 
 export const DRIVERS: readonly Writer[] = [
-  fromScript(
+  ...fromDriver(
     'pdo',
     { debian: PHP_PACKAGES },
-    ['php', script('pdo.php')],
+    folder => ['php', join(folder, 'pdo.php')],
     () => `PDO, PHP ${debianVersion('php8.2-pgsql')}`,
   ),
-  fromScript(
+  ...fromDriver(
     'dbd-pg',
     { debian: ['libdbd-pg-perl'] },
-    ['perl', script('dbd-pg.pl')],
+    folder => ['perl', join(folder, 'dbd-pg.pl')],
     () => `DBD::Pg ${debianVersion('libdbd-pg-perl')}`,
   ),
-  fromScript(
+  ...fromDriver(
     'odbc',
     { debian: ['odbc-postgresql', 'python3-pyodbc'] },
-    ['/usr/bin/python3', script('dbapi.py'), 'pyodbc'],
+    folder => ['/usr/bin/python3', join(folder, 'dbapi.py'), 'pyodbc'],
     () => `psqlODBC ${debianVersion('odbc-postgresql')}, pyodbc ${debianVersion('python3-pyodbc')}`,
   ),
-  ...['psycopg2', 'psycopg'].map(name =>
-    fromScript(
+  ...['psycopg2', 'psycopg'].flatMap(name =>
+    fromDriver(
       name,
       { conda: 'python' },
-      ['python', script('dbapi.py'), name],
+      folder => ['python', join(folder, 'dbapi.py'), name],
       () => `${name} ${condaVersion('python', name)}`,
     ),
   ),
-  fromScript(
+  ...fromDriver(
     'asyncpg-alone',
     { conda: 'asyncpg' },
-    ['python', script('async.py')],
+    folder => ['python', join(folder, 'async.py')],
     () => `asyncpg ${condaVersion('asyncpg', 'asyncpg')}`,
   ),
-  fromScript(
+  ...fromDriver(
     'jdbc',
     { debian: ['default-jdk-headless', 'libpostgresql-jdbc-java'] },
-    ['java', '-XX:TieredStopAtLevel=1', '-cp', '/usr/share/java/postgresql.jar', script('Jdbc.java')],
+    folder => ['java', '-XX:TieredStopAtLevel=1', '-cp', '/usr/share/java/postgresql.jar', join(folder, 'Jdbc.java')],
     () => `pgJDBC ${debianVersion('libpostgresql-jdbc-java')}`,
   ),
-  fromScript(
+  ...fromDriver(
     'ruby-pg',
     { debian: ['ruby-pg'] },
-    ['ruby', script('pg.rb')],
+    folder => ['ruby', join(folder, 'pg.rb')],
     () => `Ruby's pg ${debianVersion('ruby-pg')}`,
   ),
-  fromScript(
+  ...fromDriver(
     'node-postgres',
     {},
-    [process.execPath, script('node.mjs'), 'pg'],
+    folder => [process.execPath, join(folder, 'node.mjs'), 'pg'],
     () => `node-postgres ${devDependencies.pg}`,
   ),
   fromScript(
@@ -160,6 +204,22 @@ export const DRIVERS: readonly Writer[] = [
     {},
     [process.execPath, script('node.mjs'), 'postgres'],
     () => `postgres.js ${devDependencies.postgres}`,
+  ),
+  // postgres.js has only a pool, so it runs as the ORMs do.
+  ...inShapes(
+    ['careless', 'caught'],
+    'postgres-js',
+    {},
+    [process.execPath, join(CLIENTS_DIRECTORY, 'ledger.mjs'), 'postgres'],
+    () => `postgres.js ${dependencies.postgres}`,
+    installDrivers,
+  ),
+  ...inShapes(
+    ['transaction', 'careless', 'careless-autocommit', 'caught'],
+    'psql',
+    { debian: ['postgresql-client-15'] },
+    ['sh', script('psql.sh')],
+    () => `psql ${debianVersion('postgresql-client-15')}`,
   ),
 ];
 
@@ -173,13 +233,16 @@ const ORMS = {
   slonik: 'slonik',
   typeorm: 'typeorm',
 };
+const GO = ['/usr/bin/go', 'build'] as const;
+const PQ = { debian: ['golang-go', 'golang-github-lib-pq-dev'] };
+const describePq = (): string => `lib/pq ${debianVersion('golang-github-lib-pq-dev')}`;
 const PQXX = join(CACHE, 'libpqxx');
 
 /** The libraries that manage transactions, and may reconnect or repeat by themselves. */
 export const LIBRARIES: readonly Writer[] = [
   ...Object.entries(ORMS).flatMap(([name, module]) =>
     inShapes(
-      ['nested', 'autocommit'],
+      ['nested', 'autocommit', 'careless', 'caught'],
       name,
       {},
       [process.execPath, join(CLIENTS_DIRECTORY, 'ledger.mjs'), module],
@@ -188,29 +251,30 @@ export const LIBRARIES: readonly Writer[] = [
     ),
   ),
   ...inShapes(
-    ['nested', 'autocommit'],
+    ['nested', 'autocommit', 'careless', 'caught'],
     'laravel',
     laravel.software,
     ['php', script('laravel.php')],
     () => `Laravel ${debianVersion('php-illuminate-database')}`,
   ),
   ...inShapes(
-    ['nested', 'caught'],
+    ['nested', 'careless', 'caught'],
     'django',
     { conda: 'python' },
     ['python', script('django-atomic.py')],
     () => `Django ${condaVersion('python', 'django')}`,
   ),
   ...inShapes(
-    ['transaction', 'autocommit'],
-    'pq',
-    { debian: ['golang-go', 'golang-github-lib-pq-dev'] },
-    [compiled('pq.go')],
-    () => `lib/pq ${debianVersion('golang-github-lib-pq-dev')}`,
-    () => compile('pq.go', ['/usr/bin/go', 'build']),
+    ['nested', 'autocommit', 'careless', 'caught'],
+    'active-record',
+    { debian: ['ruby-activerecord', 'ruby-pg'] },
+    ['ruby', script('active-record.rb')],
+    () => `Active Record ${debianVersion('ruby-activerecord')}`,
   ),
+  ...inShapes(['transaction', 'autocommit'], 'pq', PQ, [compiled('pq.go')], describePq, () => compile('pq.go', GO)),
+  ...inSteps('pq', PQ, [compiled('steps/pq.go')], describePq, () => compile('steps/pq.go', GO)),
   ...inShapes(
-    ['nested'],
+    ['nested', 'careless', 'caught'],
     'pqxx',
     { debian: ['g++'], conda: 'libpqxx' },
     [compiled('pqxx.cpp')],

@@ -1,4 +1,4 @@
-# Django's atomic(). In the shape `caught`, the application goes on after an error of the inner block.
+# Django's atomic(). The argument names the shape.
 
 import os
 import sys
@@ -10,7 +10,7 @@ from django.db.transaction import atomic
 
 database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "CONN_MAX_AGE": None}
 settings.configure(DATABASES={"default": database})
-caught = [db.Error] if sys.argv[1] == "caught" else []
+shape = sys.argv[1]
 
 
 def insert(table, token):
@@ -18,12 +18,23 @@ def insert(table, token):
         cursor.execute(f"insert into {table} (token) values (%s)", [token.strip()])
 
 
+def write(token):
+    if shape == "careless":
+        for table in ["debits", "credits"]:
+            with suppress(db.Error):
+                insert(table, token)
+        return
+    insert("debits", token)
+    rows, caught = (2, [db.Error]) if shape == "caught" else (1, [])
+    for _ in range(rows):
+        with suppress(*caught), atomic():
+            insert("credits", token)
+
+
 for token in sys.stdin:
     try:
         with atomic():
-            insert("debits", token)
-            with suppress(*caught), atomic():
-                insert("credits", token)
+            write(token)
         outcome = "committed"
     except db.Error as error:
         outcome = f"{type(error).__name__} {getattr(error.__cause__, 'sqlstate', None) or ''}"
