@@ -24,7 +24,7 @@ export interface Fault {
   readonly name: string;
   readonly routes: readonly Route[];
   /** With `request`, there is a round for each request of a write. Otherwise there is one round. */
-  readonly point: 'request' | 'lock' | 'commit';
+  readonly point: 'request' | 'first request' | 'lock' | 'commit';
   readonly holdTimeoutMs?: number;
   play(round: Round): Promise<void>;
 }
@@ -69,6 +69,24 @@ const outage: Fault = {
       held.release();
       return held.outcomes;
     });
+  },
+};
+
+/** The outage ends after each application's first error, so what a careless one sends next finds a healthy cluster. */
+const shortOutage: Fault = {
+  name: 'short-outage',
+  routes: ['replay', 'direct'],
+  point: 'first request',
+  holdTimeoutMs: SHORT_HOLD_TIMEOUT_MS,
+  async play({ servers, writers, hold }) {
+    const held = await hold();
+    for (const { relay } of writers) relay.pauseAtError();
+    await withoutPrimary(servers, () => {
+      held!.release();
+      return until('an error for each write', () => writers.every(({ relay }) => relay.errors.length > 0));
+    });
+    await servers.settle();
+    for (const { relay } of writers) relay.resume();
   },
 };
 
@@ -133,7 +151,7 @@ const proxyStop: Fault = {
   },
 };
 
-export const FAULTS: readonly Fault[] = [kill, switchover, outage, outageInCommit, proxyStop];
+export const FAULTS: readonly Fault[] = [kill, switchover, outage, shortOutage, outageInCommit, proxyStop];
 
 const TERMINATE_WRITERS = `select pg_terminate_backend(pid) from pg_stat_activity
   where usesysid in (select member from pg_auth_members where roleid = 'app'::regrole)`;

@@ -45,6 +45,7 @@ export class Relay {
   #waiting: Socket[] | null = null;
   readonly #getTargetPort: () => number;
   #breakpoint: Breakpoint | null = null;
+  #pausesAtError = false;
 
   private constructor(getTargetPort: () => number) {
     this.#getTargetPort = getTargetPort;
@@ -80,6 +81,11 @@ export class Relay {
     for (const server of this.#connections.values()) server.cork();
   }
 
+  /** Pauses at the next error or closure, before the client can react to it. */
+  pauseAtError(): void {
+    this.#pausesAtError = true;
+  }
+
   resume(): void {
     for (const server of this.#connections.values()) server.uncork();
     for (const client of this.#waiting ?? []) this.#relay(client);
@@ -104,6 +110,8 @@ export class Relay {
     }
     this.errors.push(error);
     this.transcript.push(`<${error}>`);
+    if (this.#pausesAtError) this.pause();
+    this.#pausesAtError = false;
   }
 
   #relay(client: Socket): void {
