@@ -64,7 +64,7 @@ describe.runIf(has('php', 'laravel', 'go', 'lib/pq'))('libraries that recover by
   test('G9, G18: Laravel works again after it has lost a nested transaction', async () => {
     const entries = await play('no-replay', ['kill'], ['laravel-nested']);
     expect(entries.filter(isHarmed)).toEqual([]);
-    expect(entries.find(({ request }) => request.includes('credits'))?.outcome).toMatch(/40001/);
+    expect(entries.find(({ request }) => request.includes('credits'))?.outcome).toMatch(/57P01/);
   });
 
   test("G9: Laravel and lib/pq store a write once after a proxy's stop, and after an outage in its commit", async () => {

@@ -208,7 +208,9 @@ class LedgerRun {
     const { writer, relay, countRows, expectedRows } = participant;
     const outcome = await attempt.outcome;
     const wire = { errors: [...relay.errors], transcript: [...relay.transcript], idleClosures: relay.idleClosures };
-    const isInDoubt = fault.point === 'commit' && !wire.errors.some(error => /40001|57P01/.test(error));
+    // The refusal of a dependent write says nothing about the commit before it.
+    const commitErrors = expectedRows.dependent > 0 ? wire.errors.slice(0, 1) : wire.errors;
+    const isInDoubt = fault.point === 'commit' && !commitErrors.some(error => /40001|57P01/.test(error));
     const wrongRows = compareRows(await countRows(token), expectedRows, outcome, isInDoubt);
     const laterErrors: string[] = [];
     for (let count = 0; count < LATER_WRITES; count++) {
