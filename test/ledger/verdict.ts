@@ -12,7 +12,7 @@ const ignoresFailedCommit = ({ writer, request }: LedgerEntry): boolean =>
  * that crashes sends none, so the direct case cannot show that.
  */
 const getsFatalErrorLate = ({ writer, laterErrors }: LedgerEntry): boolean =>
-  writer.name === 'postgres-js' && laterErrors[0]?.includes('08007') === true;
+  writer.name.startsWith('postgres-js') && laterErrors[0]?.includes('08007') === true;
 
 /**
  * Returns the cases in which an application has come to harm through a router. Harm is tolerated only if the client's

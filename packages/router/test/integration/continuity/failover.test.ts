@@ -168,6 +168,7 @@ describe('a primary is lost', () => {
     await chmod(walDirectory, 0o700);
     expect(code).toBe('08007');
     markPrimaryAbsent('n1 is down');
+    await c.query('ROLLBACK');
     const writing = c.query('INSERT INTO t VALUES (-2)');
     await failOver();
     expect((await writing).rowCount).toBe(1);
@@ -196,6 +197,7 @@ describe('a primary is lost', () => {
     await fixture.primary.server.fence();
     await failOver();
     expect((await expectFailure(c.query('COMMIT'))).code).toBe('40001');
+    await c.query('ROLLBACK');
     expect((await c.query('SELECT count(*)::int AS n FROM t')).rows).toEqual([{ n: 0 }]);
   });
 

@@ -174,7 +174,7 @@ describe('a read-only transaction whose replica is lost', () => {
 
   test('with the same results at repeatable read has lost its snapshot', async () => {
     const c = await loseReplicaAt('repeatable read');
-    await expect(c.query('select 4')).rejects.toMatchObject(failureFor('snapshot'));
+    await expect(c.query('select 4')).rejects.toMatchObject({ ...failureFor('snapshot'), code: '57P01' });
     await expect(c.query('commit')).rejects.toMatchObject(failureFor('snapshot'));
     expect((await c.query('select 5 as n')).rows).toEqual([{ n: 5 }]);
   });
