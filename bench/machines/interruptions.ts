@@ -43,7 +43,7 @@ async function interrupt(machines: Machines, client: pg.Client, durationMs: numb
   const healed = sleep(durationMs).then(() => machines.network.heal(address));
   // A write that was sent into the interruption may have an unknown outcome after a failover.
   await write(client).catch((error: pg.DatabaseError) =>
-    error.code === '08007' ? write(client) : Promise.reject(error),
+    error.code === '08007' ? client.query('rollback').then(() => write(client)) : Promise.reject(error),
   );
   const pauseMs = performance.now() - startedAtMs;
   await healed;

@@ -1,6 +1,7 @@
 // The list-append workload, whose recorded history the checker verifies.
 
 import pg from 'pg';
+import { acknowledgeFailedWrite } from '../support/ledger.ts';
 import { until } from '../support/wait.ts';
 import type { Append, AppendOutcome, ListRead } from './checker.ts';
 
@@ -109,6 +110,7 @@ export class Workload {
         (error: Error & { code?: string }) => this.#classifyError(error),
       );
       this.appends.push({ key, item, sentAtMs, endedAtMs: performance.now(), outcome });
+      if (outcome !== 'acknowledged') await acknowledgeFailedWrite(client);
       await this.#think?.();
     }
     await client.end();

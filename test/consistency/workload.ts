@@ -1,6 +1,7 @@
 // A workload of writers and readers at every consistency level that checks each read as it completes.
 
 import type pg from 'pg';
+import { acknowledgeFailedWrite } from '../support/ledger.ts';
 import { AcknowledgedCounter } from './acknowledged.ts';
 import { CHECKED_LEVELS, type CheckedLevel, checkCounterRead, checkListRead, type ReadExpectation } from './checker.ts';
 import { Crowd } from './crowd.ts';
@@ -189,6 +190,7 @@ export class Workload extends WorkloadStats {
       return true;
     } catch (error) {
       this.recordFailedWrite(error as { code?: string; message: string });
+      await acknowledgeFailedWrite(client);
       return false;
     }
   }

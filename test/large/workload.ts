@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
+import { acknowledgeFailedWrite } from '../support/ledger.ts';
 
 /** Seven rows fill a page. */
 export const ROWS_PER_MB: number = 7 * 128;
@@ -76,6 +77,7 @@ export async function write(url: string, rows: number, bytesPerSecond: number, s
       await sleep(Math.max(0, Math.min(100, aheadMs)));
     } catch (error) {
       if (!FAILOVER_ERRORS.has((error as pg.DatabaseError).code)) throw error;
+      await acknowledgeFailedWrite(client);
     }
   }
   await client.end();

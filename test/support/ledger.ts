@@ -39,9 +39,15 @@ export class LedgerWriter {
         const { code = '', message } = error as { code?: string; message: string };
         this.errors.push({ code, message });
         if (code === '') return;
+        await acknowledgeFailedWrite(this.#client);
       }
     }
   }
+}
+
+/** Without this, the router closes a client that goes on after a lost write. The next statement reports any error. */
+export async function acknowledgeFailedWrite(client: pg.Client): Promise<void> {
+  await client.query('rollback').catch(() => undefined);
 }
 
 export const LEDGER_TABLE = 'create table ledger(writer int, n int, at timestamptz default clock_timestamp())';
