@@ -131,7 +131,9 @@ async function addWithRetry(db, title) {
   } catch (error) {
     if (!process.env.FAILOVER || !['08007', '40001'].includes(sqlStateOf(error)) || retryCount > 0) throw error;
     retryCount += 1;
-    if (!(await db.titles()).includes(title)) await db.add(title);
+    // If the pool has kept the connection of the lost write, the router closes it at the next statement.
+    const titles = await db.titles().catch(next => (sqlStateOf(next) === '57P01' ? db.titles() : Promise.reject(next)));
+    if (!titles.includes(title)) await db.add(title);
   }
 }
 

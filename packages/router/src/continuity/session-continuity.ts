@@ -77,7 +77,7 @@ export class SessionContinuity {
     if (request.progress.sentMessageCount > 0 || request.progress.isSkipped) return null;
     if (state.hasUnacknowledgedLostWrite) {
       const kind = classifyAfterLostWrite(request);
-      if (kind === 'acknowledges') state.acknowledgeLostWrite();
+      if (kind === 'acknowledges' && !isDeferredTransactionControl(state, request)) state.acknowledgeLostWrite();
       if (kind === 'goes-on' && inFlight.size === 0) responder.closeAfterLostWrite();
       if (kind === 'goes-on') return 'blocked';
     }

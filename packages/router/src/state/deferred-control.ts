@@ -11,7 +11,8 @@ import type { SessionState } from './session-state.ts';
 export function isDeferredTransactionControl(state: SessionState, request: ClientRequest): boolean {
   const { loneControl, isPlainEnd } = describeRequest(request);
   if (loneControl === null || !hasValidStatementNames(request)) return false;
-  if (state.status === 'I') return loneControl === 'begin';
+  // The ROLLBACK that acknowledges a lost write must not wait for a primary.
+  if (state.status === 'I') return loneControl === 'begin' || (isPlainEnd && state.hasUnacknowledgedLostWrite);
   if (state.transaction?.place.kind !== 'deferred') return isPlainEnd && leavesNothingAtCommit(state);
   if (state.status === 'E') return isPlainEnd;
   return loneControl === 'end' || (loneControl === 'set-transaction' && !state.transaction.hasRunQuery);

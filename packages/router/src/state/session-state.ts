@@ -211,6 +211,7 @@ class State {
     const control = getSoleTransactionControl(request);
     const modes = getModesIfOnlySetTransaction(request);
     const hadFailed = this.status === 'E';
+    this.acknowledgeLostWrite();
     if (control?.kind === 'begin') this.#enter('T', createTransaction(control.modes, getHints(request)));
     else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {

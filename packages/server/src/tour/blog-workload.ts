@@ -94,9 +94,10 @@ export class BlogWorkload {
           'Well said.',
         ]);
     } catch (error) {
-      // A server error leaves the connection usable. Any other error means that the connection is broken.
+      // After a server error, ROLLBACK keeps the connection usable. Any other error means that it is broken.
       if (!(error instanceof pg.DatabaseError)) throw error;
-      return this.#recordFailure(error);
+      this.#recordFailure(error);
+      return void (kind === 'write' && (await client.query('rollback')));
     }
     if (kind === 'read') this.#reads += 1;
     else this.#writes += 1;

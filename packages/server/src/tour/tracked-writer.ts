@@ -103,6 +103,8 @@ export class AckRecordingWriter {
     } catch (error) {
       this.#errors += 1;
       if (!(error instanceof pg.DatabaseError)) throw error;
+      // The router closes a client that goes on after a lost write without this.
+      await client.query('rollback');
       return;
     }
     const now = performance.now();

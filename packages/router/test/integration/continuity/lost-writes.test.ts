@@ -153,14 +153,15 @@ test('G9: so is DBD::Pg, if it has a statement that it would deallocate', async 
 });
 
 test('G9: a write that outlasts the hold timeout counts as lost, and a read does not', async () => {
-  const [writer, reader] = [await connect(), await connect()];
+  const [writer, reader, careful] = [await connect(), await connect(), await connect()];
   await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 1 }));
   onTestFinished(async () => void (await fixture.proxy.reload(testProxyOptions({}))));
   fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'nobody was elected' } });
-  const responses = [await run(writer, INSERT), await run(reader, 'table t')];
+  const responses = [await run(writer, INSERT), await run(reader, 'table t'), await run(careful, INSERT, 'rollback')];
   await fixture.proxy.reload(testProxyOptions({}));
   nextTerm();
-  expect(responses).toEqual(['57P03 I', '57P03 I']);
+  expect(responses).toEqual(['57P03 I', '57P03 I', '57P03 I ROLLBACK I']);
+  expect(await run(careful, 'table t')).toBe('SELECT I');
   expect([await run(reader, 'table t'), await run(writer, DELETE)]).toEqual(['SELECT I', 'FATAL 57P01']);
 });
 
