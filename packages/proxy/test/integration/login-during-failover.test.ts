@@ -32,5 +32,7 @@ test('G18: the router keeps running when the catalog is polled after its last se
   fixture.topology.set({ ...open, primary: { kind: 'absent', reason: 'a failover is in progress' } });
   await expect(client.query('SELECT * FROM not_looked_up_yet')).rejects.toMatchObject({ code: '57P03' });
   fixture.topology.set(open);
+  // A read of an unknown relation may be a write.
+  await client.query('ROLLBACK');
   await expect(client.query('SELECT * FROM not_looked_up_yet')).rejects.toMatchObject({ code: '42P01' });
 });

@@ -472,7 +472,8 @@ describe('an open transaction whose primary is lost', () => {
     const c = await connectClient(fixture);
     await runStatements(c, ['begin', 'insert into t values (100)']);
     await killPrimaryAndFailOver();
-    expect(await runStatements(c, [end, 'select 2'])).toEqual([expect.stringMatching(outcome), 'SELECT [[2]] I']);
+    expect(await runStatements(c, [end])).toEqual([expect.stringMatching(outcome)]);
+    expect(await runStatements(c, ['begin', 'select 2'])).toEqual(['BEGIN [] T', 'SELECT [[2]] T']);
   });
 
   test('does not commit again what an earlier part of its opening query string committed', async () => {
