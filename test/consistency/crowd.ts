@@ -2,6 +2,7 @@
 // The clients differ in role and settings, and each checks that its result is fresh and is its own.
 
 import type pg from 'pg';
+import { acknowledgeFailedWrite } from '../support/ledger.ts';
 import { pause, type WorkloadStats } from './tally.ts';
 
 /** The first and second differ only in the role, and the first and third only in a setting. */
@@ -58,7 +59,10 @@ export class Crowd {
     for (let n = 1; !isStopped(); n++) {
       await client.query(`update ${this.#table} set value = $1`, [n]).then(
         () => (this.#acknowledged = n),
-        (error: Error) => this.#stats.recordFailedWrite(error),
+        (error: Error) => {
+          this.#stats.recordFailedWrite(error);
+          return acknowledgeFailedWrite(client);
+        },
       );
       await pause();
     }
