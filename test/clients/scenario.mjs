@@ -132,7 +132,10 @@ async function addWithRetry(db, title) {
     if (!process.env.FAILOVER || !['08007', '40001'].includes(sqlStateOf(error)) || retryCount > 0) throw error;
     retryCount += 1;
     // If the pool has kept the connection of the lost write, the router closes it at the next statement.
-    const titles = await db.titles().catch(next => (sqlStateOf(next) === '57P01' ? db.titles() : Promise.reject(next)));
+    const titles = await db.titles().catch(failure => {
+      if (sqlStateOf(failure) !== '57P01') throw failure;
+      return db.titles();
+    });
     if (!titles.includes(title)) await db.add(title);
   }
 }
