@@ -54,6 +54,7 @@ export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './poo
 export * from './pool/login-profile.ts';
 export { type PoolStatsRow } from './pool/pool-manager.ts';
 export { type ClientIdentity } from './pool/pool-users.ts';
+export * from './pool/setting-checks.ts';
 export { TransactionPoolerError } from './pool/transaction-pooler.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router, type RouterWorker } from './router.ts';

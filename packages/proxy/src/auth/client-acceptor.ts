@@ -175,7 +175,11 @@ export class ClientAcceptor {
       const request = { host: address.host, user, database, socket, isPhysicalReplication, hasMachineTls };
       const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
-      const { identity, login, unreadBytes, connectionLimit } = result;
+      const { identity, unreadBytes, connectionLimit } = result;
+      const login = await this.#lookups
+        .run(socket, () => this.#verifiers.addSettingChecks(result.login, [user, database], parameters))
+        .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
+      if (socket.destroyed) return CLOSED;
       if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
         throw roleConnectionLimitError(user);
       const requestedSettings = resolveLoginSettings(parameters, this.#options, login.routerSettings);

@@ -1,6 +1,6 @@
 // Looks up the SCRAM verifiers against which the proxy authenticates clients, like PgBouncer's auth_query.
 
-import { createHmac } from 'node:crypto';
+import { createHmac, randomUUID } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
@@ -13,10 +13,14 @@ import {
   IS_USER_SECRET_TRUSTED_SQL,
   isLoginRevoked,
   type LoginProfile,
+  OBJECT_SETTINGS,
   PreparedInternalQuery,
   parseLoginProfile,
+  parseStartupSettings,
+  querySettingChecks,
   ReplicasBehindError,
   StatementRefused,
+  selectSettingsToCheck,
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
@@ -93,8 +97,8 @@ interface RoleRecord {
   readonly login: LoginProfile;
 }
 
-interface CacheEntry {
-  readonly role: RoleRecord | null;
+interface CacheEntry<Value> {
+  readonly value: Value;
   readonly facts: readonly RoleFact[];
   readonly atMs: number;
 }
@@ -123,8 +127,8 @@ const PASSWORD_CHECK_TTL_MS = 2_000;
 const KEY_SIZE_LIMIT = { maxSize: 4 * 1024 * 1024, sizeCalculation: (_: unknown, key: string): number => key.length };
 const MAX_MD5_WARNINGS = 20;
 const SERVER_POLL_MS = 50;
-/** A login yields the facts of its role, of the role in its database, and perhaps of the role's groups. */
-const FACTS_PER_LOGIN = 3;
+/** A login yields the facts of its role and of the role in its database, and perhaps of its groups and settings. */
+const FACTS_PER_LOGIN = 4;
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
 export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
@@ -138,7 +142,8 @@ export class ScramVerifierStore {
   /** A proxy replaces its router, and with it this object, when the servers are replaced. */
   readonly #servers: () => LookupServers;
   readonly seenRoles: SeenRoles;
-  readonly #cache: LRUCache<string, CacheEntry>;
+  readonly #cache: LRUCache<string, CacheEntry<RoleRecord | null>>;
+  readonly #settingChecks: LRUCache<string, CacheEntry<string>>;
   /** The last lookup of each role and database, until it has ended. */
   readonly #lastLookups = new Map<string, { readonly result: Promise<RoleRecord | null>; hasBegun: boolean }>();
   /** By role. The users file limits the size. */
@@ -160,7 +165,8 @@ export class ScramVerifierStore {
     this.seenRoles = new SeenRoles(FACTS_PER_LOGIN * options.maxSecrets, () => servers().mark(), announce);
     this.#onWarning = onWarning;
     this.#options = options;
-    this.#cache = new LRUCache<string, CacheEntry>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
+    this.#cache = new LRUCache<string, CacheEntry<RoleRecord | null>>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
+    this.#settingChecks = new LRUCache<string, CacheEntry<string>>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
     this.#rejections = new LRUCache<string, Promise<boolean>>({
       max: options.maxSecrets,
       ttl: PASSWORD_CHECK_TTL_MS,
@@ -177,7 +183,7 @@ export class ScramVerifierStore {
   async lookup(user: string, database: string): Promise<RoleLookupResult> {
     const role = await this.#retryWhileNoServer(() =>
       this.#lookupCoalesced(user, database).catch((error: unknown) =>
-        this.#getCachedOrThrow(user, database, error as Error),
+        this.#getCachedOrThrow(this.#cache.get(cacheKey(user, database)), error as Error),
       ),
     );
     const { verifier = null, md5Hash = null, connectionLimit = -1, login = UNKNOWN_LOGIN_PROFILE } = role ?? {};
@@ -185,6 +191,43 @@ export class ScramVerifierStore {
       ? { kind: 'verifier', verifier }
       : { kind: 'mock', salt: this.#mockSalt(user) };
     return { exists: role !== null, secret, md5Hash, connectionLimit, login };
+  }
+
+  /**
+   * Completes the profile from {@link lookup} with the facts on which the login's settings depend; see
+   * setting-checks.ts. `parameters` are those of the startup message. Waits and rejects as {@link lookup} does.
+   */
+  async addSettingChecks(
+    login: LoginProfile,
+    names: readonly [user: string, database: string],
+    parameters: ReadonlyMap<string, string>,
+  ): Promise<LoginProfile> {
+    const { settings, startupOnly } = parseStartupSettings(parameters);
+    const hasObjectSetting = login.hasObjectSetting || OBJECT_SETTINGS.some(name => settings.values.has(name));
+    const extend = (facts: string): LoginProfile => ({
+      ...login,
+      hasObjectSetting,
+      signature: login.signature + facts,
+    });
+    // Only the server knows the settings among these options, so the client gets backends of its own.
+    if (startupOnly.get('options')?.includes('=')) return extend(randomUUID());
+    const fromClient = selectSettingsToCheck(new Map([...settings.values, ...startupOnly]));
+    if (!hasObjectSetting && fromClient[0] === '') return login;
+    const subject = [...names, ...fromClient] as const;
+    const key = subject.join('\0');
+    const fetch = async (): Promise<string> => {
+      const { rows, from } = await this.#run(connection => querySettingChecks(connection, subject));
+      const value = rows
+        .map(([fact]) => `, ${fact}`)
+        .sort()
+        .join('');
+      const facts = [toRoleFact(['settings', ...subject], value)];
+      this.#requireNotOutdated(facts, from);
+      this.#settingChecks.set(key, { value, facts, atMs: performance.now() });
+      return value;
+    };
+    const getCached = (error: Error): string => this.#getCachedOrThrow(this.#settingChecks.get(key), error);
+    return extend(await this.#retryWhileNoServer(() => fetch().catch(getCached)));
   }
 
   /**
@@ -270,7 +313,8 @@ export class ScramVerifierStore {
   }
 
   forgetRoles(): void {
-    for (const cache of [this.#cache, this.#derivedVerifiers, this.#rejections, this.seenRoles]) cache.clear();
+    for (const cache of [this.#cache, this.#settingChecks, this.#derivedVerifiers, this.#rejections, this.seenRoles])
+      cache.clear();
   }
 
   end(): void {
@@ -304,14 +348,13 @@ export class ScramVerifierStore {
     );
   }
 
-  #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
-    const cached = this.#cache.get(cacheKey(user, database));
+  #getCachedOrThrow<Value>(cached: CacheEntry<Value> | undefined, failure: Error): Value {
     // A server that answers may have a new password, and no agent repairs the router's rights on an external one.
     const isRefused = this.#areServersExternal && (isLoginRevoked(failure) || failure instanceof StatementRefused);
     const maxAgeMs = isRefused ? PASSWORD_CHECK_TTL_MS : this.#options.secretTtlMs;
     if (cached === undefined || performance.now() - cached.atMs > maxAgeMs) throw failure;
     if (failure instanceof ReplicasBehindError || !this.seenRoles.areLatest(cached.facts)) throw failure;
-    return cached.role;
+    return cached.value;
   }
 
   /**
@@ -348,7 +391,7 @@ export class ScramVerifierStore {
     const role = found?.role ?? null;
     const facts = found === null ? [] : listRoleFacts(user, database, found.answer.rows, role);
     if (found !== null) this.#requireNotOutdated(facts, found.answer.from);
-    this.#cache.set(cacheKey(user, database), { role, facts, atMs: performance.now() });
+    this.#cache.set(cacheKey(user, database), { value: role, facts, atMs: performance.now() });
     return role;
   }
 

@@ -2,12 +2,15 @@
 // session from starting.
 
 import { performance } from 'node:perf_hooks';
+import type { RoutableServer } from '@understudy/core/routing';
 import { applySettings } from '../backend/apply-settings.ts';
+import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRefusedForGood, LoginRefused } from '../backend/login.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
-import type { SettingValueMap } from '../backend/settings-set.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
 import { noServerAvailableError, RouterFailure, tooManyWaitingForPrimaryError } from '../errors.ts';
+import type { ServerRole } from '../pool/open-connection.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
 
@@ -74,9 +77,7 @@ async function fetchInitialParameterStatus(
         backends.primary?.destroy(cause);
       });
       try {
-        const connection =
-          backends.tryAcquire(server, role, topology.term, { settings }) ??
-          (await backends.acquire(server, role, topology.term));
+        const connection = await acquireWithoutSettings(backends, server, role, topology.term);
         try {
           await applySettings(connection, settings);
           // Send an empty query, because an idle backend reports parameters changed by a configuration reload only in
@@ -101,5 +102,28 @@ async function fetchInitialParameterStatus(
       throw noServerAvailableError(failure?.message ?? context.topologyTracker.noPrimaryReason);
     if (!context.topologyTracker.canHoldMore) throw tooManyWaitingForPrimaryError();
     await context.topologyTracker.waitForNextTopology(Math.min(remainingMs, RECONNECT_DELAY_MS)).finished;
+  }
+}
+
+/** A backend checks the privilege for a setting only when it is set, so none may be left from an earlier client. */
+async function acquireWithoutSettings(
+  backends: Readonly<SessionBackends>,
+  server: RoutableServer,
+  role: ServerRole,
+  term: number,
+): Promise<BackendConnection> {
+  const settings = SettingValueMap.EMPTY;
+  for (;;) {
+    const connection =
+      backends.tryAcquire(server, role, term, { settings }) ?? (await backends.acquire(server, role, term));
+    try {
+      await applySettings(connection, settings);
+      return connection;
+    } catch (error) {
+      // RESET needs the privilege too.
+      backends.detach(connection);
+      connection.discard(error as Error);
+      if (!(error instanceof StatementRefused)) throw error;
+    }
   }
 }

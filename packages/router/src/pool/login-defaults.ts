@@ -22,10 +22,11 @@ const LOAD_PGVECTOR_SQL = `SELECT pg_catalog.count(pg_catalog.array_in('{[0]}', 
   WHERE t.typname OPERATOR(pg_catalog.=) 'vector' AND p.probin OPERATOR(pg_catalog.~) '(^|/)vector$'`;
 /**
  * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
- * database's OID, whether a sequence has a cache, and the columns that {@link recordAddressAndServerRunId} parses.
+ * database's OID, the role, whether a sequence has a cache, and the columns that {@link recordAddressAndServerRunId}
+ * parses.
  */
 const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL},
-    EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE seqcache OPERATOR(pg_catalog.>) 1), ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
+    pg_catalog.hashtext(pg_catalog.current_setting('role')), EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE seqcache OPERATOR(pg_catalog.>) 1), ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
  * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or
@@ -117,6 +118,8 @@ export class LoginDefaults {
   /** True if a refused connection, or one of a derived pool (see the constructor), had other defaults. */
   #hasFoundChange = false;
   #hasCachedSequences = false;
+  /** By version of the defaults, a hash of the role that the first connection with that version got. */
+  readonly #roles = new Map<string | null, string | null>();
 
   /**
    * @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own
@@ -166,13 +169,19 @@ export class LoginDefaults {
    * settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
    *
    * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
+   * @param hasOwnRole True if the connection's startup message has set the role.
    * @throws DatabaseReplacedError, DefaultChangedError, the server's error, or the error that closed the connection.
    */
-  async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
+  async readFromConnection(
+    connection: BackendConnection,
+    expectedDatabaseOid: string,
+    hasOwnRole: boolean,
+  ): Promise<void> {
     void queryInBackground(connection, LOAD_PGVECTOR_SQL);
-    const [[version = null, databaseOid, hasCache, ...connectionInfo] = []] =
+    const [[version = null, databaseOid, role = null, hasCache, ...connectionInfo] = []] =
       await connection.query(DEFAULTS_VERSION_SQL);
     if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) throw new DatabaseReplacedError();
+    if (!hasOwnRole) (this.#parent ?? this).#requireSameRole(version, role);
     // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
     // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordAddressAndServerRunId(connection, connectionInfo);
@@ -194,6 +203,14 @@ export class LoginDefaults {
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));
     if (this.#parent !== null) this.#parent.#onDerivedPoolDefaults(this.#latest);
     return this.#latest;
+  }
+
+  /** A login skips `ALTER ROLE … SET role` without the membership, so the same defaults can give another role. */
+  #requireSameRole(version: string | null, role: string | null): void {
+    if (!this.#roles.has(version)) this.#roles.set(version, role);
+    if (this.#roles.get(version) === role) return;
+    this.#hasFoundChange = true;
+    throw new DefaultChangedError('role');
   }
 
   #requireRestorable(current: Defaults): void {

@@ -1,12 +1,14 @@
 // Queries the login profile: the server-side properties (role, database and their default settings) that determine what
 // a new session looks like. Clients share a pool only if their profiles match.
 
+import { OBJECT_SETTINGS } from './setting-checks.ts';
+
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginProfile {
   /**
    * A text that stays the same as long as a login produces an equivalent session. It covers the role and database OIDs,
-   * the ALTER ROLE … SET and ALTER DATABASE … SET entries, the preloaded libraries and the right to connect. A
-   * connection opened before it changed must not serve a client that logged in after the change.
+   * the ALTER ROLE … SET and ALTER DATABASE … SET entries, the preloaded libraries, the right to connect, and the
+   * facts of setting-checks.ts. A connection opened before it changed must not serve a client that logged in later.
    */
   readonly signature: string;
   /** OID of the database, or '' if unknown. */
@@ -15,6 +17,10 @@ export interface LoginProfile {
   readonly hasLoginTrigger: boolean;
   /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
   readonly hasDateStyle: boolean;
+  /** True if they specify a role. */
+  readonly hasRole: boolean;
+  /** True if the login has one of the `OBJECT_SETTINGS`. */
+  readonly hasObjectSetting: boolean;
   /**
    * The time at which the server last loaded its configuration, as text. A reload may change the values that the server
    * sends in ParameterStatus messages at login.
@@ -41,6 +47,8 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   databaseOid: '',
   hasLoginTrigger: false,
   hasDateStyle: false,
+  hasRole: false,
+  hasObjectSetting: false,
   configLoadTime: '',
   reservedSlots: 0,
   routerSettings: [],
@@ -50,13 +58,14 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 const COLUMN_COUNT = 6;
 const ROUTER_SETTING_PREFIX = 'understudy.';
 const DATE_STYLE_PREFIX = 'DateStyle=';
+const READ_PREFIXES = [ROUTER_SETTING_PREFIX, DATE_STYLE_PREFIX];
 
 /**
  * The select list that {@link parseLoginProfile} parses. The columns need no special privileges. Every login runs it,
  * and most of the cost is the start of each plan node, so it reads each catalog once and neither sorts nor aggregates.
  *
  * The signature leaves out role membership, most role attributes and the configuration file. Changes to those also
- * reach running sessions, so they need no new connection.
+ * reach running sessions, so they need no new connection. Of the `OBJECT_SETTINGS`, only names are selected.
  */
 const LOGIN_PROFILE_COLUMNS = `
   pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
@@ -71,8 +80,10 @@ const LOGIN_PROFILE_COLUMNS = `
     THEN pg_catalog.current_setting('reserved_connections', true)::pg_catalog.int4 ELSE 0 END,
   pg_catalog.to_json(ARRAY(
     SELECT pg_catalog.json_build_array(s.setrole, s.setdatabase, pg_catalog.hash_array_extended(s.setconfig, 0)::pg_catalog.text,
-      ARRAY(SELECT c FROM pg_catalog.unnest(s.setconfig) AS c
-        WHERE c OPERATOR(pg_catalog.^@) ANY ('{${ROUTER_SETTING_PREFIX},${DATE_STYLE_PREFIX}}')))
+      ARRAY(SELECT CASE WHEN c OPERATOR(pg_catalog.^@) ANY ('{${READ_PREFIXES}}') THEN c
+          ELSE pg_catalog.split_part(c COLLATE pg_catalog."C", '=', 1) END
+        FROM pg_catalog.unnest(s.setconfig) AS c
+        WHERE c OPERATOR(pg_catalog.^@) ANY ('{${READ_PREFIXES},${OBJECT_SETTINGS.map(name => `${name}=`)}}')))
     FROM pg_catalog.pg_db_role_setting AS s
     WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])))`;
 
@@ -112,6 +123,8 @@ export function parseLoginProfile(row: readonly (string | null)[] | undefined): 
     databaseOid: database ?? '',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: entries.some(entry => entry.startsWith(DATE_STYLE_PREFIX)),
+    hasRole: entries.includes('role'),
+    hasObjectSetting: entries.some(entry => OBJECT_SETTINGS.includes(entry)),
     configLoadTime: configLoadTime ?? '',
     reservedSlots: Number(reserved ?? 0),
     routerSettings: entries

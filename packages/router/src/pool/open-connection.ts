@@ -103,7 +103,7 @@ async function readLoginDefaults(
   signal.addEventListener('abort', abort);
   if (signal.aborted) abort();
   try {
-    await user.defaults.readFromConnection(connection, user.profile.databaseOid);
+    await user.defaults.readFromConnection(connection, user.profile.databaseOid, user.startupParameters.has('role'));
   } catch (error) {
     // A restricted role may not be allowed to run these queries. Its clients then get whatever defaults the connection
     // has.

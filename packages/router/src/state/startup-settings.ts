@@ -4,6 +4,7 @@
 import { normalizeSettingName } from '@understudy/sql';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { LoginProfile } from '../pool/login-profile.ts';
+import { UNCHECKED_SETTINGS } from '../pool/setting-checks.ts';
 
 /** The server settings in a client's startup message. */
 export interface StartupSettings {
@@ -56,18 +57,20 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
  */
 export function markSettingsNeededAtLogin(
   { settings, startupOnly }: StartupSettings,
-  { hasLoginTrigger, hasDateStyle }: LoginProfile,
+  { hasLoginTrigger, hasDateStyle, hasRole }: LoginProfile,
 ): StartupSettings {
   // A login event trigger may read any setting, so all must be passed at login.
   if (hasLoginTrigger)
     return { settings: SettingValueMap.EMPTY, startupOnly: new Map([...settings.values, ...startupOnly]) };
+  // A login applies the client's settings before the stored role, whose privileges would count for a SET.
+  const mayNeedPrivilege = (name: string): boolean => hasRole && name !== 'role' && !UNCHECKED_SETTINGS.has(name);
   // DateStyle has two parts, a format and a field order. If the client gives only one part (such as `ISO`), a login
   // takes the missing part from the server configuration, whereas SET takes it from the role or database default.
-  const style = settings.values.get('datestyle');
-  if (!hasDateStyle || style === undefined) return { settings, startupOnly };
+  const moved = [...settings.values].filter(([name]) => (name === 'datestyle' ? hasDateStyle : mayNeedPrivilege(name)));
+  if (moved.length === 0) return { settings, startupOnly };
   return {
-    settings: settings.with([['datestyle', null]]),
-    startupOnly: new Map([...startupOnly, ['datestyle', style]]),
+    settings: settings.with(moved.map(([name]) => [name, null])),
+    startupOnly: new Map([...startupOnly, ...moved]),
   };
 }
 
