@@ -55,6 +55,7 @@ export class FakeCluster implements ClusterFacade {
   readonly activity: ClusterFacade['activity'] = {
     list: async () => ({ total: 0, groups: [], sessions: [], missingMembers: [], missingProxies: [] }),
     stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
+    reconnect: async () => ({ message: 'Closed 0 pooled backends.' }),
   };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),

@@ -326,6 +326,10 @@ export class ProxyServer {
         const connections = this.#components?.router.context.connections.listBackends() ?? [];
         return { ...identity, holders: this.#clients.listHolders(connections) };
       }
+      case 'replace-backends': {
+        const connections = this.#components?.router.context.pools.replaceConnections(request.database) ?? [];
+        return { ...identity, holders: this.#clients.listHolders(connections, []) };
+      }
       case 'list-clients':
         return { ...identity, ...this.#clients.listPage(request.after) };
       case 'stop-clients':

@@ -175,7 +175,11 @@ export class Router {
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
         (database, digest) => worker.broadcast({ kind: 'catalog-polled', database, digest }),
-        (database, sinceMs) => pools.retireConnectionsUsedSince(database, sinceMs),
+        {
+          onNewStatefulCode: (database, sinceMs) => pools.retireConnectionsUsedSince(database, sinceMs),
+          onExtensionsChanged: database => pools.replaceConnections(database),
+          onSettingObjectsChanged: database => this.poolUsers.onSettingObjectsChanged(database),
+        },
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),

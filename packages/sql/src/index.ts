@@ -8,7 +8,12 @@ export { EXTENSION_FUNCTION_KEY, type ExtensionFunctions, FUNCTION_BEHAVIORS } f
 export { getBuiltinCategory } from './builtins/functions.ts';
 export { isParserSetting, isRoleSetting, PARSER_SETTINGS } from './builtins/parser-settings.ts';
 export { isTimeDependentFunction } from './builtins/time-functions.ts';
-export { CATALOG_CHANGE_COUNT_QUERY, FIRST_NORMAL_OID } from './catalog/catalog-fingerprint.ts';
+export {
+  CATALOG_CHANGE_COUNT_QUERY,
+  EXTENSIONS_PART,
+  FIRST_NORMAL_OID,
+  SETTING_OBJECTS_PART,
+} from './catalog/catalog-fingerprint.ts';
 export { CatalogGraph } from './catalog/catalog-graph.ts';
 export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';

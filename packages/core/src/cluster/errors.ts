@@ -156,6 +156,11 @@ export const ERROR_CATALOG = {
       "See `understudy activity list`. The command can be repeated. On external servers, the router's role needs pg_signal_backend to stop other roles' direct connections.",
     exit: 'error',
   },
+  'backends-not-replaced': {
+    message: 'Some pooled backends may not have been replaced. {why}',
+    action: 'The command can be repeated. A proxy that restarts opens new backends anyway.',
+    exit: 'error',
+  },
   'statistics-unavailable': {
     message: 'There are no statement statistics: {why}.',
     action: '`understudy extension add pg_stat_statements` turns them on.',

@@ -13,9 +13,10 @@ import {
   type StopResult,
   summarizeSessions,
 } from '@understudy/core/activity';
-import { OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
+import { OWN_ROLES, pluralize, UnderstudyError } from '@understudy/core/cluster';
 import { SerialQueue } from '@understudy/os';
 import { type ActivitySnapshot, collectActivity, QUERY_TIMEOUT_MS } from './collect.ts';
+import { type Replacement, replaceBackends } from './reconnect.ts';
 import type { ActivitySources } from './sources.ts';
 import { signalBackends, stopSessions } from './stop.ts';
 
@@ -52,7 +53,7 @@ export class ActivityService {
    * `clients-not-stopped` if a session was not seen to end, or if a source that may have others did not answer.
    */
   async stop(request: StopRequest): Promise<StopResult> {
-    const { action, dryRun, ids, role, database } = request;
+    const { action, dryRun, ids, role } = request;
     if (OWN_ROLES.includes(role ?? ''))
       throw new UnderstudyError('clients-not-stopped', { why: 'The role belongs to Understudy.' });
     const snapshot = await this.takeSnapshot();
@@ -64,7 +65,9 @@ export class ActivityService {
     }
     const targets = matching.filter(session => findRefusal(session, action, snapshot) === null);
     const list = { ...summarizeSessions(targets), ...snapshot.gaps };
-    if (matching.length === 0 && (role ?? database) !== undefined) await requireKnownNames(snapshot, request);
+    const unknown = matching.length === 0 && (await findUnknownName(snapshot, request));
+    if (unknown)
+      throw new UnderstudyError('clients-not-stopped', { why: `Nothing matched, and there is no such ${unknown}.` });
     if (dryRun) return { message: describeCount(action, targets.length, 'would be'), stopped: 0, ...list };
 
     const { stopped, remaining } = await stopSessions(snapshot, targets, request);
@@ -84,6 +87,35 @@ export class ActivityService {
     if (remaining.length > 0 || (ids === undefined && gaps !== ''))
       throw new UnderstudyError('clients-not-stopped', { why: message });
     return { message, stopped, ...list };
+  }
+
+  /**
+   * Replaces the pooled backends of one database, or of all, and says how many were seen to exit. Throws
+   * `backends-not-replaced` if there is no such database, or if a proxy does not answer.
+   */
+  async reconnect(database: string | undefined): Promise<{ readonly message: string }> {
+    const snapshot = await this.takeSnapshot();
+    if (await findUnknownName(snapshot, { database }))
+      throw new UnderstudyError('backends-not-replaced', { why: `There is no database "${database}".` });
+    const missing = [...snapshot.gaps.missingProxies];
+    const results = await Promise.all(
+      snapshot.workers.map(worker =>
+        replaceBackends(worker, database ?? null).catch(
+          ({ message }: Error) => void missing.push(`${worker.proxy} (${message})`),
+        ),
+      ),
+    );
+    const count = (key: keyof Replacement): number => results.reduce((sum, each) => sum + (each?.[key] ?? 0), 0);
+    const message = [
+      `Closed ${pluralize(count('closed'), 'pooled backend')}.`,
+      count('inUse') > 0 && `${count('inUse')} more will be closed when their transaction or pinned session ends.`,
+      count('kept') > 0 && `${count('kept')} stayed open, as happens for clients whose password has changed.`,
+      ...missing.map(proxy => `Proxy ${proxy} did not answer.`),
+    ]
+      .filter(Boolean)
+      .join(' ');
+    if (missing.length > 0) throw new UnderstudyError('backends-not-replaced', { why: message });
+    return { message };
   }
 }
 
@@ -117,12 +149,15 @@ function findRefusal(session: SessionActivity, action: ActivityAction, { backend
   return session.waitEvent === 'IPC:SyncRep' ? 'it has committed, and waits for a synchronous standby' : null;
 }
 
-/** An operator who has misspelled a role must not believe that it has no clients. */
-async function requireKnownNames({ servers }: ActivitySnapshot, { role, database }: ClientFilter): Promise<void> {
+/** Returns the name that no server knows, if any. An operator who has misspelled a role must not believe it unused. */
+async function findUnknownName(
+  { servers }: ActivitySnapshot,
+  { role, database }: ClientFilter,
+): Promise<string | null> {
+  if ((role ?? database) === undefined) return null;
   const sql = buildUnknownNameSql(role, database);
   const unknown = await Promise.all(servers.map(({ query }) => query(sql, QUERY_TIMEOUT_MS).catch(() => null)));
-  if (unknown.length > 0 && unknown.every(Boolean))
-    throw new UnderstudyError('clients-not-stopped', { why: `Nothing matched, and there is no such ${unknown[0]}.` });
+  return unknown.every(Boolean) ? (unknown[0] ?? null) : null;
 }
 
 /** A whole role or database loses its unlisted connections too, so that it can be dropped or renamed. */

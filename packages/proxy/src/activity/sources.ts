@@ -5,6 +5,8 @@ import type { ActivityAction, BackendHolder, ReportedClient } from '@understudy/
 /** A request for one worker of a proxy. Each is small, so that the worker serves its clients in between. */
 export type ClientsRequest = { readonly workerIndex: number } & (
   | { readonly kind: 'list-backends' }
+  /** Null stands for all databases. The response's `holders` are the backends that will be replaced. */
+  | { readonly kind: 'replace-backends'; readonly database: string | null }
   /** `after` is 0, or the `next` of the previous response. */
   | { readonly kind: 'list-clients'; readonly after: number }
   | {

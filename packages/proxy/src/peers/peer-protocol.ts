@@ -48,11 +48,14 @@ export function isKnownRequest(request: PeerRequest | PeerClientsRequest | Clien
     case 'prepared':
       return typeof request.name === 'string' && typeof request.hasChangedCatalog === 'boolean';
     case 'close-idle':
+    case 'extension-updated':
       return typeof request.database === 'string';
     case 'clients':
       return Number.isInteger(request.request?.workerIndex) && isKnownRequest(request.request);
     case 'list-backends':
       return true;
+    case 'replace-backends':
+      return request.database === null || typeof request.database === 'string';
     case 'list-clients':
       return typeof request.after === 'number';
     case 'stop-clients':

@@ -84,6 +84,9 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         this.#context().pools.invalidateConnectionsTo(notification.database);
         this.#context().databases.closeCatalogConnection(notification.database);
         return;
+      case 'extension-updated':
+        this.#context().pools.replaceConnections(notification.database);
+        return;
       case 'full':
         this.#limit.recordFull(performance.now());
         return;

@@ -135,6 +135,8 @@ export interface BackendConnectionPool {
   readonly lanesMustReleaseConnection: boolean;
   /** Returns false if the pool will close the connection when it is released. */
   isReusable(connection: BackendConnection): boolean;
+  /** Has each connection closed when it is no longer in use, and returns them. */
+  replaceConnections(): readonly BackendConnection[];
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
   /** True if clients are waiting for a connection of this pool, or for the room that one takes. */

@@ -70,6 +70,8 @@ export interface CatalogPollerOptions {
   readonly onUpdate: () => void;
   /** Called with the start of the previous poll (monotonic clock) if new code can leave state on a backend. */
   readonly onNewStatefulCode: (sinceMs: number) => void;
+  /** Called with the parts of the catalog that have changed, except after the first poll. */
+  readonly onChangedParts?: (parts: ReadonlySet<number>) => void;
   /** Tells the other workers what a poll of the primary has found. */
   readonly announcePoll?: (digest: string) => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
@@ -506,6 +508,7 @@ export class CatalogPoller {
     const beganAtMs = performance.now();
     let hasSeenChange = false;
     let changedIds: readonly string[];
+    let changedParts: ReadonlySet<number> | null = null;
     const reader = readCatalogChanges(this.#index, hasChanged => {
       this.#scanDurationMs = performance.now() - beganAtMs;
       this.#nextPollAtMs = performance.now() + this.#scanDurationMs;
@@ -515,6 +518,7 @@ export class CatalogPoller {
       let step = reader.next();
       while (!step.done) step = reader.next(await this.#queryValue(connection, step.value));
       if (step.value === null || this.#stopped) return false;
+      if (this.#index.fingerprint.size > 0) changedParts = step.value.changedParts;
       changedIds = this.#index.apply(step.value);
       const parts = [...step.value.fingerprint].map(part => JSON.stringify(part));
       this.#digest = hash('sha256', parts.sort().join());
@@ -524,6 +528,7 @@ export class CatalogPoller {
       throw error;
     }
     this.renewGraph(this.#index);
+    if (changedParts !== null) this.#options.onChangedParts?.(changedParts);
     // A statement may have run that code before the router heard of the change, and then no audit followed it.
     if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#completeUntilMs);
     return true;

@@ -3,8 +3,10 @@
 // role can use.
 
 import {
+  EXTENSIONS_PART,
   type FunctionRoutingOverrides,
   type SchemaChange,
+  SETTING_OBJECTS_PART,
   SegmentedCache,
   SqlClassifier,
   type SqlParser,
@@ -54,6 +56,14 @@ export interface DatabaseCaches {
   sessionCount: number;
 }
 
+/** Hears of the changes in a database's catalog after which pooled backends differ from new ones. */
+export interface CatalogObserver {
+  /** See `CatalogPollerOptions.onNewStatefulCode`. */
+  onNewStatefulCode(database: string, sinceMs: number): void;
+  onExtensionsChanged(database: string): void;
+  onSettingObjectsChanged(database: string): void;
+}
+
 interface Database {
   readonly poller: CatalogPoller;
   readonly schemaVersion: SchemaVersion;
@@ -76,7 +86,7 @@ export class DatabaseRegistry {
   readonly #getConnections: (server: ServerAddress) => CatalogConnections;
   readonly #warn: (message: string) => void;
   readonly #announcePoll: (database: string, digest: string) => void;
-  readonly #onNewStatefulCode: (database: string, sinceMs: number) => void;
+  readonly #observer: CatalogObserver;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
   #functionOptions: string;
@@ -103,9 +113,9 @@ export class DatabaseRegistry {
     getConnections: (server: ServerAddress) => CatalogConnections,
     warn: (message: string) => void,
     announcePoll: (database: string, digest: string) => void,
-    onNewStatefulCode: (database: string, sinceMs: number) => void,
+    observer: CatalogObserver,
   ) {
-    this.#onNewStatefulCode = onNewStatefulCode;
+    this.#observer = observer;
     this.#announcePoll = announcePoll;
     this.#warn = warn;
     this.#options = options;
@@ -189,7 +199,11 @@ export class DatabaseRegistry {
           classifier.invalidate();
         }
       },
-      onNewStatefulCode: sinceMs => this.#onNewStatefulCode(name, sinceMs),
+      onNewStatefulCode: sinceMs => this.#observer.onNewStatefulCode(name, sinceMs),
+      onChangedParts: parts => {
+        if (parts.has(EXTENSIONS_PART)) this.#observer.onExtensionsChanged(name);
+        if (parts.has(SETTING_OBJECTS_PART)) this.#observer.onSettingObjectsChanged(name);
+      },
       announcePoll: digest => this.#announcePoll(name, digest),
       onReadability: failure =>
         this.#warn(

@@ -68,7 +68,9 @@ export type RouterNotification =
    * Idle connections to `database` must be closed, because a session is about to run a statement, such as DROP
    * DATABASE, that fails if its target database has other connections.
    */
-  | { readonly kind: 'close-idle'; readonly database: string };
+  | { readonly kind: 'close-idle'; readonly database: string }
+  /** The backends of `database` must be replaced, because they may have the extension's former library. */
+  | { readonly kind: 'extension-updated'; readonly database: string };
 
 /** The services shared by all sessions of one router. */
 export interface SessionContext {

@@ -144,6 +144,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     if (
       this.isClosing ||
       this.connection.isLost ||
+      this.connection.isPrivate ||
       this.#reads.size >= computeInFlightLimit(this.#meanServiceMs, this.roundTripMs)
     )
       return false;

@@ -254,6 +254,13 @@ export class PoolManager {
       if (pool.key.user.database === database) pool.retireConnectionsUsedSince(sinceMs);
   }
 
+  /** See `BackendPool.replaceConnections`. Null stands for all databases. */
+  replaceConnections(database: string | null): readonly BackendConnection[] {
+    return [...this.#pools.values()]
+      .filter(({ key }) => key.user.database === (database ?? key.user.database))
+      .flatMap(pool => pool.replaceConnections());
+  }
+
   /** Connection counts of each pool, without user and database names. */
   getUsage(): PoolUsage[] {
     return this.getStatsRows().map(({ server, role, connections, idle, waiting }) => ({

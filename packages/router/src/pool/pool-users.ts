@@ -130,6 +130,12 @@ export class PoolUserRegistry {
     user.profile = profile;
     return user;
   }
+
+  /** Gives the next logins to the database new backends, if one of their settings may name an object in it. */
+  onSettingObjectsChanged(database: string): void {
+    for (const [key, user] of [...this.#bySignature.entries()])
+      if (user.database === database && user.profile.hasObjectSetting) this.#bySignature.delete(key);
+  }
 }
 
 function getCredentialKey(credential: BackendCredential): string {

@@ -141,7 +141,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Checked-out connections that may have unknown state. See {@link retireConnectionsUsedSince}. */
   readonly #retired = new WeakSet<BackendConnection>();
   /** Pending while a connection is opened to learn whether the server still admits the pool's login. */
-  #loginCheck: Promise<boolean> | null = null;
+  #loginCheck: Promise<boolean | null> | null = null;
   #closed = false;
   /** Runs while the pool opens no connection, because the server has refused one. */
   #openBackoff: NodeJS.Timeout | null = null;
@@ -529,14 +529,15 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   async #closeOrReset(connection: BackendConnection): Promise<void> {
     const { role, user } = this.key;
     if (role === 'replica' || user.clientCount === 0) return connection.end();
-    if (user.isCurrent && this.limits.every(limit => limit === this.ownLimit || limit.used < limit.max))
-      this.#loginCheck ??= this.#open(null, Promise.resolve()).finally(() => {
-        this.#loginCheck = null;
-      });
+    const checkLogin = async (): Promise<boolean | null> => {
+      const hasRoom = this.limits.every(limit => limit === this.ownLimit || limit.used < limit.max);
+      return user.isCurrent && hasRoom && !this.#closed ? await this.#open(null, Promise.resolve()) : null;
+    };
+    this.#loginCheck ??= this.#budget.loginChecks.run(checkLogin).finally(() => {
+      this.#loginCheck = null;
+    });
     // At a limit, closing a connection makes room for the check.
-    const mayClose = this.#loginCheck
-      ? await this.#loginCheck
-      : !this.#hasIrreplaceableConnections && !this.#needsSuccessor();
+    const mayClose = (await this.#loginCheck) ?? (!this.#hasIrreplaceableConnections && !this.#needsSuccessor());
     if (mayClose) return connection.end();
     await resetConnection(connection);
     this.#retired.delete(connection);
@@ -709,6 +710,20 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * the connection until it pauses, because it may be about to call currval().
    */
   retireConnectionsUsedSince(sinceMs: number): void {
+    this.#retire(sinceMs, sinceMs);
+  }
+
+  /** Retires all connections in the same way, and returns them. One that no login can replace is only reset. */
+  replaceConnections(): readonly BackendConnection[] {
+    const connections = [...this.#states.records.keys()].filter(
+      (each): each is BackendConnection => !(each instanceof AbortController),
+    );
+    this.#retire(Number.NEGATIVE_INFINITY, Number.POSITIVE_INFINITY);
+    return connections;
+  }
+
+  /** The last session of a connection keeps it for a while, unless another has used it since `unsharedSinceMs`. */
+  #retire(sinceMs: number, unsharedSinceMs: number): void {
     const reviews: (() => void)[] = [];
     for (const [connection, { state }] of this.#states.records) {
       if (connection instanceof AbortController || connection.isPrivate) continue;
@@ -718,7 +733,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       const review = (): void => {
         const isIdle = this.#states.records.get(connection)?.state === 'idle';
         const isNeeded =
-          connection.sharedUntilMs < sinceMs &&
+          connection.sharedUntilMs < unsharedSinceMs &&
           connection.leftovers.sequenceOwner === connection.leftovers.lastSession &&
           !hasNoSequenceOwner(connection) &&
           performance.now() < Math.min(endMs, isIdle ? connection.idleSinceMs + PRIVATE_IDLE_MS : endMs);

@@ -13,6 +13,7 @@ import {
   type RouterClaim,
   WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
+import { SerialQueue } from '@understudy/os';
 import type { BackendConnection, ReclaimableSession } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
 import { type CountedLimit, createLimit, isOverLimit } from './limit.ts';
@@ -54,6 +55,8 @@ export class ServerBudget {
   readonly limit: CountedLimit;
   /** The part of {@link limit} that catalog connections may use. */
   readonly catalogLimit: CountedLimit;
+  /** Runs the logins that no client waits for, one at a time, because all pools may need one at the same moment. */
+  readonly loginChecks: SerialQueue = new SerialQueue();
   readonly #options: RouterOptions;
   readonly #tenantLimits = new Map<string, CountedLimit>();
   readonly #waiting = new Set<Claimant>();

@@ -37,6 +37,8 @@ type Role = BackendConnection['role'];
 /** A connection that this many transactions had to leave is closed, because few clients use its setting names. */
 const MAX_RESTARTS = 200;
 const restartCounts = new WeakMap<BackendConnection, number>();
+/** The requests for which the pool has replaced its connections. */
+const requestsForNewBackend = new WeakSet<ClientRequest>();
 
 /** Makes a session's checked-out connections fit for its requests. */
 export class SessionCheckout {
@@ -57,7 +59,9 @@ export class SessionCheckout {
     const session = this.#describeSession(plan, role);
     const isRead = role === 'primary' && request.destination === 'replica' && !state.isTransactionWritable;
     return {
-      accepts: connection => findObstacle(connection, session, needs, catalog.lookup.snapshot)?.kind !== 'replace',
+      accepts: connection =>
+        !(connection.isPrivate && requestsForNewBackend.has(request)) &&
+        findObstacle(connection, session, needs, catalog.lookup.snapshot)?.kind !== 'replace',
       settings: state.settings.current,
       session: role === 'primary' ? session.identity : undefined,
       isFallbackRead: isRead && state.routerSettings.route !== 'primary',
@@ -93,6 +97,8 @@ export class SessionCheckout {
   prepare(plan: RequestPlan, connection: BackendConnection): Promise<void> | null {
     const { state, catalog } = this.#components;
     const { request, needs } = plan;
+    if (plan.description.updatesExtension && this.#mustLeaveForNewBackend(plan, connection))
+      return this.#giveBack(connection);
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
     const decision = decideCheckout(
       connection,
@@ -101,6 +107,17 @@ export class SessionCheckout {
       catalog.lookup.snapshot,
     );
     return decision.kind === 'use' ? null : this.#perform(decision, plan, connection, setTransactionSql);
+  }
+
+  /**
+   * A backend keeps a library for life, so an extension's update needs a new one. Returns false if the session must
+   * keep its connection. The statement may then fail, and its next attempt finds new backends.
+   */
+  #mustLeaveForNewBackend({ request, session }: RequestPlan, connection: BackendConnection): boolean {
+    if (requestsForNewBackend.has(request)) return false;
+    requestsForNewBackend.add(request);
+    connection.pool?.replaceConnections();
+    return !session.isPinned && (!session.hasBackendTransaction || session.canRestartTransaction);
   }
 
   /**

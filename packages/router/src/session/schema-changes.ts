@@ -36,6 +36,8 @@ export class SchemaChangeTracker {
   #unreadFunction: 'none' | 'defined' | 'may-have-run' = 'none';
   /** When the session last reported a change (monotonic clock), or null if it never has. */
   #announcedAtMs: number | null = null;
+  /** True if ALTER EXTENSION … UPDATE has succeeded since then. */
+  #hasUpdatedExtension = false;
 
   constructor(components: Components) {
     this.#components = components;
@@ -118,6 +120,7 @@ export class SchemaChangeTracker {
     const { context } = this.#components;
     this.#report(this.#pending.apply(statement, isAborted));
     afterDatabaseCommand(context, statement);
+    this.#hasUpdatedExtension ||= statement.facts.has('updates-extension');
     if (statement.kind === 'utility' && statement.vacuum) context.positions.recordSchemaChange();
     if (statement.kind !== 'transaction' || statement.control.kind !== 'commit-prepared') return;
     if (context.databases.preparedTransactionHasDdl(statement.control.name)) this.#report(COMMITTED);
@@ -135,14 +138,20 @@ export class SchemaChangeTracker {
     if (status === 'I') this.#pending.endTransaction(false);
   }
 
-  #announce(committed: SchemaChange): Promise<void> {
+  async #announce(committed: SchemaChange): Promise<void> {
     const { context, database, catalog } = this.#components;
     const change = catalog.lookup.hasEventTriggers ? 'any' : committed;
     this.unconfirmed = null;
     this.#announcedAtMs = performance.now();
     context.positions.recordSchemaChange();
     context.databases.onSchemaChange(database, change);
-    return context.peers.broadcast({ kind: 'definition-changed', database, change });
+    const sent = [context.peers.broadcast({ kind: 'definition-changed', database, change })];
+    if (this.#hasUpdatedExtension) {
+      this.#hasUpdatedExtension = false;
+      context.pools.replaceConnections(database);
+      sent.push(context.peers.broadcast({ kind: 'extension-updated', database }));
+    }
+    await Promise.all(sent);
   }
 
   #report(outcome: DdlOutcome): void {

@@ -56,6 +56,11 @@ export const stopActivitySchema: z.ZodType<StopRequest & { readonly timeoutMs?: 
     'choose the clients by ID, application, address, role, database or state',
   );
 
+export const reconnectSchema: z.ZodType<{
+  readonly database?: string | undefined;
+  readonly timeoutMs?: number | undefined;
+}> = z.strictObject({ database: name, timeoutMs: timeoutMsSchema });
+
 export function addActivityRoutes(app: Hono, facade: Pick<ClusterFacade, 'token' | 'activity'>): void {
   const guards = createOperationGuards(facade);
   app.get('/activity', ...guards, async c => {
@@ -65,5 +70,9 @@ export function addActivityRoutes(app: Hono, facade: Pick<ClusterFacade, 'token'
   app.post('/activity', ...guards, async c => {
     const { timeoutMs: _, ...request } = await readBody(stopActivitySchema, c);
     return c.json(await facade.activity.stop(request));
+  });
+  app.post('/reconnect', ...guards, async c => {
+    const { database } = await readBody(reconnectSchema, c);
+    return c.json({ ...(await facade.activity.reconnect(database)), member: null, term: null });
   });
 }

@@ -158,4 +158,6 @@ export interface ActivityController {
   list(filter: ClientFilter, limit?: number): Promise<ActivityResponse>;
   /** Throws `session-not-stopped` or `clients-not-stopped`. */
   stop(request: StopRequest): Promise<StopResult>;
+  /** Replaces the pooled backends of one database, or of all. Throws `backends-not-replaced`. */
+  reconnect(database: string | undefined): Promise<Pick<OperationResult, 'message'>>;
 }

@@ -2,7 +2,7 @@
 
 import * as z from 'zod';
 import { accessChangeSchema } from './access.ts';
-import { stopActivitySchema } from './activity.ts';
+import { reconnectSchema, stopActivitySchema } from './activity.ts';
 import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
@@ -224,6 +224,9 @@ function operationPaths(): Json {
         ...change('Cancel the statements of the matching clients, or terminate those clients.', stopActivitySchema),
         responses: listResponses('StoppedClients', 'The clients, and how many have ended.'),
       },
+    },
+    '/reconnect': {
+      post: change('Replace the pooled backends of one database, or of all, on every proxy.', reconnectSchema),
     },
     '/extensions': {
       post: change('Install, preload and create an extension.', addExtensionSchema),

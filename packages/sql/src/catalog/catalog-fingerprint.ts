@@ -24,6 +24,10 @@ export const ACCESS_PART = -2;
  * statements hold constants that were parsed before the change.
  */
 const CONSTANTS_PART = -3;
+/** The versions of extensions. Nothing is read for this part, but a backend keeps the library that it has loaded. */
+export const EXTENSIONS_PART = -4;
+/** Text search configurations and access methods. Nothing is read, but a login's settings may name one. */
+export const SETTING_OBJECTS_PART = -5;
 
 /** The number of catalog rows in each part and their hash, in ascending order of parts. */
 export type CatalogFingerprint = ReadonlyMap<number, { readonly rowCount: number; readonly hash: string }>;
@@ -98,6 +102,9 @@ export const CATALOG_FINGERPRINT_QUERY: string = `WITH of_relations (owner, hash
       UNION ALL SELECT ${content('member, roleid')} FROM pg_auth_members
       UNION ALL SELECT ${content('datname, datdba, datistemplate')} FROM pg_database) access
     UNION ALL SELECT ${CONSTANTS_PART}, ${version()} FROM pg_enum
+    UNION ALL SELECT ${EXTENSIONS_PART}, ${content('oid, extversion')} FROM pg_extension
+    UNION ALL SELECT ${SETTING_OBJECTS_PART}, ${version()} FROM pg_ts_config WHERE oid >= 16384
+    UNION ALL SELECT ${SETTING_OBJECTS_PART}, ${version()} FROM pg_am WHERE oid >= 16384
     UNION ALL SELECT ${CONSTANTS_PART}, ${content(PARSER_SETTING_VALUES)})
   SELECT json_agg(json_build_array(part, count, sum::text) ORDER BY part)
   FROM (SELECT part, count(*), sum(hash) FROM parts GROUP BY part) sums`;

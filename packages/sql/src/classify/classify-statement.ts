@@ -46,6 +46,7 @@ interface StatementKind<Fields = ParseNode> extends DdlTraits<Fields> {
   /** It evaluates its expressions at once, such as a new column's default for the existing rows. */
   readonly callsFunctions?: true;
   readonly removesObjects?: true;
+  readonly updatesExtension?: true;
   /** Returns true if the cached catalog stays safe to use; see plain-table-ddl.ts. */
   readonly isPlain?: (fields: Fields) => boolean;
   readonly keepsCatalog?: (fields: Fields) => boolean;
@@ -180,6 +181,7 @@ const STATEMENT_KINDS: { readonly [Type in keyof NodeFields]?: StatementKind<Nod
   IndexStmt: { isSelfContained: true, isPlain: plain.usesOnlyBuiltins },
   DropStmt: { ...DECLARATION, removesObjects: true, isPlain: plain.dropsRelations },
   CommentStmt: { ...DECLARATION, isPlain: () => true },
+  AlterExtensionStmt: { updatesExtension: true },
   AlterOwnerStmt: DECLARATION,
   GrantStmt: DECLARATION,
   CreateFunctionStmt: { ...DECLARATION, onlyStoresCalls: true, definesFunction: true },
@@ -244,7 +246,12 @@ function classifyDdl(fields: ParseNode, { kind, references, context }: Input): C
 function describeDdl(fields: ParseNode, kind: StatementKind, isStateless: boolean, catalog: CatalogLookup): Statement {
   const isConcurrent = fields['concurrent'] === true;
   const removesCode = kind.removesObjects || fields['replace'] === true;
-  const facts = [isStateless && 'stateless', isConcurrent && 'may-commit', removesCode && 'may-remove-code'] as const;
+  const facts = [
+    isStateless && 'stateless',
+    isConcurrent && 'may-commit',
+    removesCode && 'may-remove-code',
+    kind.updatesExtension === true && 'updates-extension',
+  ] as const;
   let catalogChange: CatalogChange = isStateless ? 'stateless' : 'any';
   if (isStateless && kind.keepsCatalog?.(fields) && !catalog.hasEventTriggers) catalogChange = 'none';
   else if (kind.isPlain?.(fields)) catalogChange = 'plain-tables';

@@ -26,6 +26,8 @@ export type StatementFact =
   | 'stateless'
   /** DROP or CREATE OR REPLACE. */
   | 'may-remove-code'
+  /** ALTER EXTENSION … UPDATE, whose script needs the library that is installed now. */
+  | 'updates-extension'
   /** The parser has failed, and the next attempt may succeed. */
   | 'provisional';
 

@@ -95,6 +95,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       ({ parsed }) => calls(parsed, /^pg_backend_pid$/) && parsed.referencedNames.relations.length === 0,
     ),
     signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
+    updatesExtension: request.statements.some(({ facts }) => facts.has('updates-extension')),
     mayChangeCommitLevel: boundEffects.some(each => mayChangeSetting(each, name => name === 'synchronous_commit')),
     explicitLocks: findExplicitLocks(request),
     readsStatementStatistics: statements.some(({ facts }) => facts.has('reads-statement-statistics')),

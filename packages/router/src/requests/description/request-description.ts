@@ -54,6 +54,8 @@ export interface RequestDescription {
   readonly readsBackendPid: boolean;
   /** True if the request calls pg_cancel_backend() or pg_terminate_backend(). */
   readonly signalsBackend: boolean;
+  /** True if the request has ALTER EXTENSION … UPDATE. */
+  readonly updatesExtension: boolean;
   /** True if the text itself may change `synchronous_commit`. */
   readonly mayChangeCommitLevel: boolean;
   /**

@@ -92,6 +92,12 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     .option('--limit <count>', 'how many statements to show', integerParser(1, 5000), 20);
   define(
     program,
+    'reconnect',
+    'Replace the pooled backends. Clients stay connected.',
+    () => import('../commands/workload/reconnect.ts'),
+  ).option('--database <name>', 'only the backends of this database');
+  define(
+    program,
     'explain',
     'Ask the router where a statement would run, and why. It is not run.',
     () => import('../commands/explain.ts'),
