@@ -74,13 +74,16 @@ export class SessionContinuity {
         : this.#waiter.blockOn(resolveLostRequest(this.#components, this.#waiter, request, progress));
     // A request of the client starts the replay just as well.
     if (progress.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
-    if (request.progress.sentMessageCount > 0 || request.progress.isSkipped) return null;
+    if (request.progress.isSkipped) return null;
+    const hasStarted = request.progress.sentMessageCount > 0;
     if (state.hasUnacknowledgedLostWrite) {
       const kind = classifyAfterLostWrite(request);
-      if (kind === 'acknowledges' && !isDeferredTransactionControl(state, request)) state.acknowledgeLostWrite();
-      if (kind === 'goes-on' && inFlight.size === 0) responder.closeAfterLostWrite();
+      if (kind === 'acknowledges' && (hasStarted || !isDeferredTransactionControl(state, request)))
+        state.acknowledgeLostWrite();
+      if (kind === 'goes-on' && (hasStarted || inFlight.size === 0)) responder.closeAfterLostWrite();
       if (kind === 'goes-on') return 'blocked';
     }
+    if (hasStarted) return null;
     if (state.transactionFailure !== null && inFlight.size === 0) state.prepareRollbackOnServer(request);
     const { transaction } = state;
     const isTransactionLost = transaction?.place.kind === 'lost' && !state.hasUnresolvedLoss;

@@ -29,17 +29,17 @@ export function classifyInFailedTransaction(request: ClientRequest): FailedTrans
 }
 
 /**
- * Classifies a request that follows a lost write, outside a transaction. On one server, the closed connection stops a
- * client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN. `neutral`: it runs nothing that could
- * depend on the write, as with the DEALLOCATE, Close and empty query that drivers send by themselves.
+ * Classifies the messages so far of a request that follows a lost write, outside a transaction. On one server, the
+ * closed connection stops a client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN.
+ * `neutral`: it runs nothing that could depend on the write, as with the DEALLOCATE, Close and empty
+ * query that drivers send by themselves.
  */
 export function classifyAfterLostWrite(request: ClientRequest): 'acknowledges' | 'neutral' | 'goes-on' {
   const acknowledges = (command: string | undefined): boolean => command === 'rollback' || command === 'begin';
-  if (acknowledges(request.statements.map(getCommand)[0])) return 'acknowledges';
-  const isNeutral = (command: string): boolean => acknowledges(command) || command.startsWith('deallocate');
-  // The later messages of an incomplete request would not be classified.
-  const isKnown = request.complete && !request.runsUnknownSql;
-  return isKnown && listMentionedCommands(request).every(isNeutral) ? 'neutral' : 'goes-on';
+  const deallocates = (command: string): boolean => command.startsWith('deallocate');
+  if (acknowledges(request.statements.map(getCommand).find(each => !deallocates(each)))) return 'acknowledges';
+  if (request.runsUnknownSql) return 'goes-on';
+  return listMentionedCommands(request).every(each => acknowledges(each) || deallocates(each)) ? 'neutral' : 'goes-on';
 }
 
 export const setsSavepoint = ({ statements }: ClientRequest): boolean =>

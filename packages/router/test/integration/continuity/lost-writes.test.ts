@@ -85,6 +85,18 @@ async function loseSingleWrite(client: WireClient): Promise<string> {
   return await response;
 }
 
+/** Runs `work` while there is no primary, and no request waits for one. */
+async function withoutPrimary<T>(work: () => Promise<T>): Promise<T> {
+  await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 1 }));
+  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'nobody was elected' } });
+  try {
+    return await work();
+  } finally {
+    await fixture.proxy.reload(testProxyOptions({}));
+    nextTerm();
+  }
+}
+
 describe.each<[string, (client: WireClient) => Promise<string>, string]>([
   ['a failed COMMIT', client => loseTransaction(client, 'begin', INSERT).then(() => run(client, 'commit')), '40001 I'],
   ['a single write with an unknown outcome', loseSingleWrite, '08007 I'],
@@ -111,11 +123,29 @@ describe.each<[string, (client: WireClient) => Promise<string>, string]>([
     ['ROLLBACK', ['rollback', DELETE]],
     ['BEGIN', ['begin', DELETE, 'commit', 'select 1']],
     ['a prepared BEGIN', [prepare('begin'), [frontend.encodeBind('', ''), frontend.encodeExecute()], DELETE, 'commit']],
+    ['BEGIN in one string with DEALLOCATE', ['deallocate s; begin', DELETE, 'commit']],
   ])('G9: %s keeps the connection', async (_name, requests) => {
     const client = await connect();
     expect(await lose(client)).toBe(error);
     expect(await run(client, ...requests)).not.toContain('FATAL');
     expect(await storedRows()).toEqual([]);
+  });
+
+  const bind = (text: string): readonly Buffer[] => [frontend.encodeParse('', text), frontend.encodeBind('', '')];
+
+  test.each<[string, readonly Buffer[], readonly Request[], string]>([
+    ['a Close', CLOSE, [[], 'rollback', 'table t'], 'I ROLLBACK I SELECT I'],
+    ['the Bind of a ROLLBACK', bind('rollback'), [[frontend.encodeExecute()], 'table t'], 'ROLLBACK I SELECT I'],
+    ['the Bind of a BEGIN', bind('begin'), [[frontend.encodeExecute()], 'table t'], 'BEGIN T SELECT T'],
+    ['a Close that a write follows', CLOSE, [[extendedQuery(DELETE)]], 'FATAL'],
+    ['a Bind that a write replaces', bind('rollback'), [[extendedQuery(DELETE)]], 'FATAL'],
+  ])('G9: a Flush after %s is answered', async (_name, flushed, requests, expected) => {
+    const client = await connect();
+    expect(await lose(client)).toBe(error);
+    client.send(...flushed, frontend.FLUSH);
+    for (const _ of flushed) expect((await client.next()).type).not.toBe('E');
+    expect(await run(client, ...requests)).toContain(expected);
+    expect(await storedRows()).toEqual([0]);
   });
 });
 
@@ -154,12 +184,11 @@ test('G9: so is DBD::Pg, if it has a statement that it would deallocate', async 
 
 test('G9: a write that outlasts the hold timeout counts as lost, and a read does not', async () => {
   const [writer, reader, careful] = [await connect(), await connect(), await connect()];
-  await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs: 1 }));
-  onTestFinished(async () => void (await fixture.proxy.reload(testProxyOptions({}))));
-  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'nobody was elected' } });
-  const responses = [await run(writer, INSERT), await run(reader, 'table t'), await run(careful, INSERT, 'rollback')];
-  await fixture.proxy.reload(testProxyOptions({}));
-  nextTerm();
+  const responses = await withoutPrimary(async () => [
+    await run(writer, INSERT),
+    await run(reader, 'table t'),
+    await run(careful, INSERT, 'rollback'),
+  ]);
   expect(responses).toEqual(['57P03 I', '57P03 I', '57P03 I ROLLBACK I']);
   expect(await run(careful, 'table t')).toBe('SELECT I');
   expect([await run(reader, 'table t'), await run(writer, DELETE)]).toEqual(['SELECT I', 'FATAL 57P01']);
