@@ -238,7 +238,9 @@ export class LocalResponder {
     // A driver that fails to prepare a write never sends it.
     const isWrite = describeRequest(request).mayWrite || request.texts.some(({ parsed }) => statementsMayWrite(parsed));
     const losesWrite = failure.standsForLostConnection && (hadWritten || isWrite || failure.isOutcomeUnknown);
-    if (losesWrite && this.#goesOnByItself) return this.#session.fail(failure.asFatal());
+    // psql stores an export in a file, and its script may delete those rows next.
+    const losesExport = failure.standsForLostConnection && request.statements.some(({ kind }) => kind === 'copy');
+    if ((losesWrite || losesExport) && this.#goesOnByItself) return this.#session.fail(failure.asFatal());
     this.sendError(request, failure, state.status, parameters);
     if (losesWrite) state.recordLostWrite();
   }
@@ -252,7 +254,7 @@ export class LocalResponder {
     return status === 'E' && this.#session.hasStatementWithPrefix('dbdpg_');
   }
 
-  /** Ends the session of a client that goes on after a lost write. No request may be in flight. */
+  /** Ends the session of a client that goes on after a lost write. */
   closeAfterLostWrite(): void {
     this.#session.fail(lostWriteIgnoredError());
   }

@@ -194,6 +194,13 @@ test('G9: a write that outlasts the hold timeout counts as lost, and a read does
   expect([await run(reader, 'table t'), await run(writer, DELETE)]).toEqual(['SELECT I', 'FATAL 57P01']);
 });
 
+test('G9: psql is closed when it loses an export, because its script may delete those rows next', async () => {
+  const [psql, other] = [await connect('psql'), await connect()];
+  const EXPORT = 'copy t to stdout';
+  const responses = await withoutPrimary(async () => [await run(psql, EXPORT), await run(other, EXPORT)]);
+  expect([...responses, await run(other, 'table t')]).toEqual(['FATAL 57P03', '57P03 I', 'SELECT I']);
+});
+
 test.each<[string, readonly string[], readonly string[], string]>([
   ['set before the loss', ['savepoint a'], [INSERT, 'rollback to a', INSERT], '57P01 E ROLLBACK T 57P01 E'],
   ['set after the loss', [], ['savepoint a', INSERT], 'SAVEPOINT T 57P01 E'],
