@@ -30,8 +30,8 @@ export function classifyInFailedTransaction(request: ClientRequest): FailedTrans
 
 /**
  * Classifies the messages so far of a request that follows a lost write, outside a transaction. On one server, the
- * closed connection stops a client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN.
- * `neutral`: it runs nothing that could depend on the write, as with the DEALLOCATE, Close and empty
+ * closed connection stops a client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN, or is a
+ * pool's reset. `neutral`: it runs nothing that could depend on the write, as with the DEALLOCATE, Close and empty
  * query that drivers send by themselves.
  */
 export function classifyAfterLostWrite(request: ClientRequest): 'acknowledges' | 'neutral' | 'goes-on' {
@@ -39,8 +39,21 @@ export function classifyAfterLostWrite(request: ClientRequest): 'acknowledges' |
   const deallocates = (command: string): boolean => command.startsWith('deallocate');
   if (acknowledges(request.statements.map(getCommand).find(each => !deallocates(each)))) return 'acknowledges';
   if (request.runsUnknownSql) return 'goes-on';
+  if (isPoolReset(request)) return 'acknowledges';
   return listMentionedCommands(request).every(each => acknowledges(each) || deallocates(each)) ? 'neutral' : 'goes-on';
 }
+
+/**
+ * A pool resets a connection between two of its users, and on one server would give the next user a new one. If the
+ * reset failed, asyncpg would raise that error in place of the write's, so its caller would not see 40001 or 08007.
+ */
+const isPoolReset = ({ effects, executedTexts }: ClientRequest): boolean =>
+  effects.some(effect => effect.kind === 'reset-all' || (effect.kind === 'discard' && effect.target === 'all')) &&
+  executedTexts.every(({ parsed }) =>
+    parsed.statements.every(
+      ({ kind }, i) => kind === 'session' || parsed.effectsByStatement[i]?.[0]?.kind === 'advisory-unlock',
+    ),
+  );
 
 export const setsSavepoint = ({ statements }: ClientRequest): boolean =>
   statements.some(each => getCommand(each) === 'savepoint');

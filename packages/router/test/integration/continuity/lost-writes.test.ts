@@ -112,6 +112,7 @@ describe.each<[string, (client: WireClient) => Promise<string>, string]>([
     ['a write behind what drivers send', ['', [], 'deallocate s', CLOSE, DELETE], 'I I DEALLOCATE I I '],
     ['a write behind a BEGIN that is only prepared', [prepare('begin'), DELETE], 'I '],
     ['a write in one string with DEALLOCATE', [`deallocate s; ${DELETE}`], ''],
+    ['a write in one string with RESET ALL', [`reset all; ${DELETE}`], ''],
   ])('G9: %s is not run, and the connection closes', async (_name, requests, before) => {
     const client = await connect();
     expect(await lose(client)).toBe(error);
@@ -124,6 +125,8 @@ describe.each<[string, (client: WireClient) => Promise<string>, string]>([
     ['BEGIN', ['begin', DELETE, 'commit', 'select 1']],
     ['a prepared BEGIN', [prepare('begin'), [frontend.encodeBind('', ''), frontend.encodeExecute()], DELETE, 'commit']],
     ['BEGIN in one string with DEALLOCATE', ['deallocate s; begin', DELETE, 'commit']],
+    ["a pool's DISCARD ALL", ['discard all', DELETE]],
+    ["the reset of asyncpg's pool", ['SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL;', DELETE]],
   ])('G9: %s keeps the connection', async (_name, requests) => {
     const client = await connect();
     expect(await lose(client)).toBe(error);
