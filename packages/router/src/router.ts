@@ -5,6 +5,7 @@
 
 import { createSessionConsistencyState, UnusableReplicas } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/sql';
+import { listPreloadedNames } from '@understudy/sql/extensions';
 import { ConnectionRegistry } from './backend/connection-registry.ts';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
@@ -192,6 +193,8 @@ export class Router {
       adminTables: tables,
       signalClient,
     };
+    positions.onNewConfiguration = ({ values }) =>
+      this.context.databases.recordConfiguredLibraries(listPreloadedNames(values));
     this.#onTopology = onTopology;
     this.#primaryStops = new PrimaryStopDetector(topologyTracker.topology, this.#sessions);
     this.#clientTimeouts = new ClientTimeoutEnforcer(options, () => this.#sessions);

@@ -9,6 +9,7 @@ const NO_SETTINGS: ReadonlySet<string> = new Set();
 export class CatalogCache {
   /** Answers the SQL classifier's questions about functions, relations and other objects from the current snapshot. */
   readonly lookup: LatestCatalogLookup = new LatestCatalogLookup();
+  hasUnknownLibrary = false;
   readonly #poller: CatalogPoller;
   readonly #roleName: string | null;
 
@@ -21,7 +22,8 @@ export class CatalogCache {
 
   /** Call this whenever the poller's copy of the catalog has changed. */
   renewSnapshot(): void {
-    const { graph } = this.#poller;
+    const { graph, hasUnknownLibrary } = this.#poller;
+    this.hasUnknownLibrary = hasUnknownLibrary;
     this.lookup.snapshot = graph === null ? null : new CatalogSnapshot(graph, this.#roleName);
   }
 
@@ -56,6 +58,10 @@ export class CatalogCache {
 
   recordChangeCount(count: string | null, change: SchemaChange): boolean {
     return this.#poller.recordChangeCount(count, change);
+  }
+
+  recordPreloadedLibraries(names: readonly string[]): void {
+    this.#poller.recordPreloadedLibraries(names);
   }
 
   endPostponement(): void {

@@ -15,7 +15,7 @@ import {
   readCatalogChanges,
   type SchemaChange,
 } from '@understudy/sql';
-import type { ExtensionFunctions } from '@understudy/sql/extensions';
+import { type ExtensionFunctions, isKnownLibrary } from '@understudy/sql/extensions';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';
@@ -85,6 +85,10 @@ export interface CatalogPollerOptions {
 export class CatalogPoller {
   /** The copy of the catalog, or null if it has not been loaded. Each change replaces the graph. */
   graph: CatalogGraph | null = null;
+  /** True if backends in the database may have preloaded a library of which the router knows nothing. */
+  hasUnknownLibrary = false;
+  /** A name is never removed, because a backend keeps its libraries when the settings change. */
+  readonly #preloadedLibraries = new Set<string>();
   readonly #options: CatalogPollerOptions;
   #index = new CatalogIndex();
   /** A digest of the copy's fingerprint. */
@@ -531,12 +535,25 @@ export class CatalogPoller {
     if (changedParts !== null) this.#options.onChangedParts?.(changedParts);
     // A statement may have run that code before the router heard of the change, and then no audit followed it.
     if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#completeUntilMs);
+    // pgtt lists its templates of temporary tables at login. An older backend would write into the shared template.
+    if (this.hasUnknownLibrary && changedIds.some(id => this.#index.unloggedTables.has(id)))
+      this.#options.onNewStatefulCode(Number.NEGATIVE_INFINITY);
     return true;
+  }
+
+  /** Records the names of libraries that backends in the database preload. */
+  recordPreloadedLibraries(names: readonly string[]): void {
+    const added = names.filter(name => !this.#preloadedLibraries.has(name) && !isKnownLibrary(name));
+    for (const name of added) this.#preloadedLibraries.add(name);
+    if (added.length > 0) this.renewGraph();
   }
 
   /** Discards all conclusions from the catalog. Call this also when `extensionFunctions` has changed. */
   renewGraph(index: CatalogIndex | undefined = this.graph?.index): void {
-    if (index !== undefined) this.graph = new CatalogGraph(index, this.#options.extensionFunctions?.());
+    const additions = this.#options.extensionFunctions?.();
+    const unknownLibraries = [...this.#preloadedLibraries].filter(name => !isKnownLibrary(name, additions));
+    this.hasUnknownLibrary = unknownLibraries.length > 0;
+    if (index !== undefined) this.graph = new CatalogGraph(index, additions, unknownLibraries);
     this.#options.onUpdate();
   }
 

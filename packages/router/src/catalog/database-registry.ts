@@ -100,6 +100,8 @@ export class DatabaseRegistry {
    */
   readonly #preparedTransactionsWithDdl = new LRUCache<string, true>({ max: MAX_PREPARED_TRANSACTIONS_WITH_DDL });
   #lastStatementId = 0;
+  /** The libraries that the primary's configuration preloads, or has preloaded. */
+  #configuredLibraries: readonly string[] = [];
   /**
    * How many Parse messages were sent to a backend or answered from the cache, over all databases since the router
    * started.
@@ -138,6 +140,12 @@ export class DatabaseRegistry {
   /** Called when the topology has changed. */
   onTopology(): void {
     for (const { poller } of this.#databases.values()) poller.onTopology();
+  }
+
+  /** Records the names of the libraries that the primary's configuration preloads in all databases. */
+  recordConfiguredLibraries(names: readonly string[]): void {
+    this.#configuredLibraries = [...new Set([...this.#configuredLibraries, ...names])];
+    for (const { poller } of this.#databases.values()) poller.recordPreloadedLibraries(names);
   }
 
   /** See `CatalogPoller.onPeerPoll`. */
@@ -215,6 +223,7 @@ export class DatabaseRegistry {
     const schemaVersion = { changeCount: 0 };
     const database: Database = { poller, schemaVersion, cachesByRole: new Map(), lastClient };
     this.#databases.set(name, database);
+    poller.recordPreloadedLibraries(this.#configuredLibraries);
     poller.recordUse([]);
     return database;
   }

@@ -12,13 +12,13 @@ import {
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
 import { ROUTING_SETTING_NAMES } from '@understudy/sql';
+import { PRELOAD_SETTINGS } from '@understudy/sql/extensions';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE, StatementRefused } from '../backend/errors.ts';
 import { PreparedInternalQuery } from '../backend/internal-query.ts';
 import { isLoginRefusedForGood } from '../backend/login.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
-
 import { type ConfiguredSettings, ROLE_SETTINGS_SQL } from '../pool/login-defaults.ts';
 
 /**
@@ -53,7 +53,7 @@ const PRIMARY_POSITION_QUERY = positionQuery(
  * `reset_val` is unaffected by the SET commands of an internal connection, and follows a reload. A value for the
  * router's own role or database hides the cluster's, so such a setting is left out.
  */
-const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES},synchronous_standby_names}')
+const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES},${PRELOAD_SETTINGS},synchronous_standby_names}')
   AND name NOT IN (SELECT split_part(unnest(setconfig), '=', 1) FROM (${ROLE_SETTINGS_SQL}) AS own)`;
 const EMPTY_COMMIT_CALL = 'pg_current_xact_id()::text';
 /**

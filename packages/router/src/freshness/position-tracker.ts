@@ -93,6 +93,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   readonly outageListeners: Set<() => void> = new Set();
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
+  /** Called when the primary's configuration has been read again. */
+  onNewConfiguration = (_: ConfiguredSettings): void => undefined;
   /** The inputs of `chooseServer`, with the latest floor. */
   view: RouterView;
   /** Null while there is no primary. */
@@ -440,6 +442,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   }
 
   onConfiguredSettings(settings: ConfiguredSettings): void {
+    if (settings !== this.configuredSettings) this.onNewConfiguration(settings);
     this.configuredSettings = settings;
   }
 

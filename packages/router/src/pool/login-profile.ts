@@ -36,6 +36,8 @@ export interface LoginProfile {
    * Later entries take precedence.
    */
   readonly routerSettings: readonly string[];
+  /** The entries for session_preload_libraries and local_preload_libraries, as `name=value`, in the same order. */
+  readonly preloadSettings: readonly string[];
 }
 
 /**
@@ -52,13 +54,15 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   configLoadTime: '',
   reservedSlots: 0,
   routerSettings: [],
+  preloadSettings: [],
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
 const COLUMN_COUNT = 6;
 const ROUTER_SETTING_PREFIX = 'understudy.';
 const DATE_STYLE_PREFIX = 'DateStyle=';
-const READ_PREFIXES = [ROUTER_SETTING_PREFIX, DATE_STYLE_PREFIX];
+const PRELOAD_PREFIXES = ['session_preload_libraries=', 'local_preload_libraries='];
+const READ_PREFIXES = [ROUTER_SETTING_PREFIX, DATE_STYLE_PREFIX, ...PRELOAD_PREFIXES];
 
 /**
  * The select list that {@link parseLoginProfile} parses. The columns need no special privileges. Every login runs it,
@@ -130,5 +134,6 @@ export function parseLoginProfile(row: readonly (string | null)[] | undefined): 
     routerSettings: entries
       .filter(entry => entry.startsWith(ROUTER_SETTING_PREFIX))
       .map(entry => entry.slice(ROUTER_SETTING_PREFIX.length)),
+    preloadSettings: entries.filter(entry => PRELOAD_PREFIXES.some(prefix => entry.startsWith(prefix))),
   };
 }

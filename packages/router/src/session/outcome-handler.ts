@@ -198,7 +198,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     status: TransactionStatus,
     sideEffects: SideEffectLevel,
   ): void {
-    const { context, state } = this.#components;
+    const { context, catalog, state } = this.#components;
     const { request } = entry;
     if (!entry.wasSuspended && !entry.failed && !description.onlyFetchesFromPortals)
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
@@ -213,6 +213,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
       context.freshness.recordCommit(state.consistencyState);
       this.#trackAsynchronousCommit(entry);
     }
+    // A library's hooks may make a temporary table during any statement, even one that is only parsed.
+    const mayHaveEnded = status === 'I' || description.endsTransaction || entry.hasCommitTag;
+    if (catalog.hasUnknownLibrary && mayHaveEnded && !state.pins.has('temporary objects'))
+      state.pins.requireAudit(['temporary objects']);
     recordLeadingPrimaryRead(state, request);
   }
 

@@ -216,7 +216,9 @@ export class ReadDispatcher {
         if (snapshots.isHolding) request.progress.recordAttempt({ kind: 'needs-primary', reason });
         // A read in a transaction opens that transaction, because the primary would commit any write that the
         // classification has missed.
-        const mayUseLane = backends.primary === null && state.status === 'I';
+        // No audit follows a read on a lane, so it would miss a library's temporary table.
+        const mayUseLane =
+          backends.primary === null && state.status === 'I' && !this.#components.catalog.hasUnknownLibrary;
         return (
           (mayUseLane && lane && this.#multiplexedReader.send(request, lane, decision.server, 'primary', reason)) ||
           this.#primary.dispatch(plan, reason)

@@ -47,6 +47,7 @@ import { findStartupSettingResets } from '../state/resets.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
+import { listLibrariesOfLogin } from '../state/startup-settings.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import { ConnectionReleaser } from './connection-releaser.ts';
 import { describeSession, type SessionDescription, type SessionHistory } from './describe-session.ts';
@@ -197,7 +198,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * error with which a server rejected the login or the settings.
    */
   async begin(backendKey: Buffer, earlyData: Buffer): Promise<void> {
-    const { context, client, backends, state } = this.#components;
+    const { context, catalog, client, backends, state } = this.#components;
     this.#socket.on('close', () => this.end());
     this.#socket.on('error', () => this.end());
     if (this.#token !== null) {
@@ -207,6 +208,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     client.syncParameters(
       await getInitialParameterStatus(context, backends, state.settings.current, () => this.#ended),
     );
+    // Any client can name any library, but a server has now accepted this login.
+    catalog.recordPreloadedLibraries(listLibrariesOfLogin(backends.user));
     this.#isStarting = false;
     client.sendBackendKey(backendKey);
     client.add(backend.READY_FOR_QUERY.I);

@@ -2,8 +2,10 @@
 // to a shared backend with SET, and settings that must be passed when a backend starts.
 
 import { normalizeSettingName } from '@understudy/sql';
+import { listPreloadedNames } from '@understudy/sql/extensions';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { LoginProfile } from '../pool/login-profile.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
 import { UNCHECKED_SETTINGS } from '../pool/setting-checks.ts';
 
 /** The server settings in a client's startup message. */
@@ -26,6 +28,7 @@ const STARTUP_ONLY_SETTINGS: ReadonlySet<string> = new Set([
   'log_connections',
   'log_disconnections',
   'post_auth_delay',
+  'session_preload_libraries',
 ]);
 
 const NON_SETTING_PARAMETERS: ReadonlySet<string> = new Set(['user', 'database', 'replication', 'options']);
@@ -72,6 +75,17 @@ export function markSettingsNeededAtLogin(
     settings: settings.with(moved.map(([name]) => [name, null])),
     startupOnly: new Map([...startupOnly, ...moved]),
   };
+}
+
+/** Returns the names of the libraries that a login preloads because of its role, database or startup message. */
+export function listLibrariesOfLogin({ profile, startupParameters }: PoolUser): readonly string[] {
+  const values: Record<string, string> = {};
+  // `options` is present only if `parseOptions` has refused it, so its words are searched without parsing them.
+  for (const entry of [...profile.preloadSettings, ...splitOptions(startupParameters.get('options') ?? '')]) {
+    const [, kind, value] = /^(?:-[a-z]*c|--)?(session|local)[-_]preload[-_]libraries=(.*)/is.exec(entry) ?? [];
+    if (kind !== undefined) values[`${kind.toLowerCase()}_preload_libraries`] = value!;
+  }
+  return listPreloadedNames({ ...values, ...Object.fromEntries(startupParameters) });
 }
 
 /**

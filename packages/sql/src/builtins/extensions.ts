@@ -38,9 +38,11 @@ const EXTENSIONS: Readonly<Record<string, ExtensionFacts>> = {
   adminpack: STATELESS,
   amcheck: STATELESS,
   citus: { preload: 'first' },
+  credcheck: PRELOADED,
   // The other functions only use the connections that these open.
   dblink: { ...STATELESS, session: ['dblink_connect*'] },
   hll: { session: ['hll_set_*'] },
+  hypopg: {},
   old_snapshot: STATELESS,
   orafce: {
     session: ['set_nls_sort', 'dbms_random.*'],
@@ -50,11 +52,12 @@ const EXTENSIONS: Readonly<Record<string, ExtensionFacts>> = {
   pg_buffercache: STATELESS,
   pg_cron: { ...STATELESS, ...PRELOADED, debianPackage: 'cron' },
   pg_hint_plan: PRELOADED,
+  pg_ivm: PRELOADED,
   pg_partman: { debianPackage: 'partman' },
   pg_prewarm: STATELESS,
   pg_qualstats: { ...STATELESS, ...PRELOADED },
   pg_repack: { debianPackage: 'repack' },
-  pg_squeeze: { debianPackage: 'squeeze' },
+  pg_squeeze: { ...PRELOADED, debianPackage: 'squeeze' },
   pg_stat_kcache: { ...STATELESS, ...PRELOADED },
   pg_stat_monitor: PRELOADED,
   pg_stat_statements: PRELOADED,
@@ -106,6 +109,32 @@ export function findFunctionBehavior(
   );
   return findIn(Object.entries(additions)) ?? findIn(known) ?? null;
 }
+
+/** Libraries that are no extensions, and that neither make temporary tables nor have functions with hidden effects. */
+const KNOWN_MODULES: readonly string[] = `auth_delay auto_explain basebackup_to_shell basic_archive decoderbufs llvmjit
+  passwordcheck pg_failover_slots pg_overexplain pg_partman_bgw pgoutput plperl plpgsql plpython3 pltcl sepgsql
+  test_decoding wal2json`.split(/\s+/);
+
+/** The settings that load libraries into a backend before its first statement. */
+export const PRELOAD_SETTINGS: readonly string[] = [
+  'shared_preload_libraries',
+  'session_preload_libraries',
+  'local_preload_libraries',
+];
+
+/** Returns a library's name without its directory, version and suffix: `postgis` for `$libdir/postgis-3.so`. */
+export const getLibraryName = (path: string): string =>
+  path.slice(path.lastIndexOf('/') + 1).replace(/(?:-\d[\d.]*)?(?:\.(?:so|dylib|dll))?$/, '');
+
+/** Returns the names of the libraries that these values of settings preload. Other settings are ignored. */
+export const listPreloadedNames = (settings: Readonly<Record<string, string>>): readonly string[] =>
+  PRELOAD_SETTINGS.flatMap(name => settings[name]?.split(',') ?? [])
+    .map(entry => getLibraryName(entry.replaceAll('"', '').trim()))
+    .filter(name => name !== '');
+
+/** Returns true if the tables in this file list the library, or if the user's additions have the key `name/*`. */
+export const isKnownLibrary = (name: string, additions: ExtensionFunctions = {}): boolean =>
+  Object.hasOwn(EXTENSIONS, name) || KNOWN_MODULES.includes(name) || `${name}/*` in additions;
 
 export const needsPreload = (extension: string): boolean => EXTENSIONS[extension]?.preload !== undefined;
 

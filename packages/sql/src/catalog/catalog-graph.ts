@@ -8,7 +8,12 @@
 // A node is evaluated for a role, because a SECURITY DEFINER function resolves names as its owner. The key of a node in
 // the closure is therefore the role's OID, the path's ID and the node's ID, separated by spaces.
 
-import { type ExtensionFunctions, type FunctionBehavior, findFunctionBehavior } from '../builtins/extensions.ts';
+import {
+  type ExtensionFunctions,
+  type FunctionBehavior,
+  findFunctionBehavior,
+  getLibraryName,
+} from '../builtins/extensions.ts';
 import { getCatalogTypeNames } from '../builtins/type-names.ts';
 import type { CatalogFunction, CatalogIndex, NamedObject } from './catalog-index.ts';
 import { type CodeSummary, listSettingsOfHelperCalls, summarizeCode } from './code-summary.ts';
@@ -22,6 +27,7 @@ import {
   getReadEffects,
   getWriteEffects,
   NO_DIRECT_EFFECTS,
+  UNKNOWN_LIBRARY_EFFECTS,
 } from './direct-effects.ts';
 import type { FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
@@ -74,13 +80,20 @@ export class CatalogGraph {
   readonly index: CatalogIndex;
   readonly searchPaths: SearchPaths;
   readonly #extensionFunctions: ExtensionFunctions;
+  readonly #unknownLibraries: readonly string[];
   readonly #effects = new DependencyClosure(key => this.#describe(...fromKey(key)));
   readonly #mutability = new DependencyClosure(key => this.#describeMutability(key));
   readonly #reaches = new Map<string, ReadReach>();
   readonly #schemaCounts = new Map<string, number>();
   readonly #summaries = new Map<number, CodeSummary>();
 
-  constructor(index: CatalogIndex, extensionFunctions: ExtensionFunctions = {}) {
+  /** @param unknownLibraries The names of the preloaded libraries for which `isKnownLibrary` is false. */
+  constructor(
+    index: CatalogIndex,
+    extensionFunctions: ExtensionFunctions = {},
+    unknownLibraries: readonly string[] = [],
+  ) {
+    this.#unknownLibraries = unknownLibraries;
     this.searchPaths = new SearchPaths(index);
     this.#extensionFunctions = extensionFunctions;
     this.index = index;
@@ -332,7 +345,16 @@ export class CatalogGraph {
     if (relation !== undefined)
       return (letter === 'r' ? getReadEffects : getWriteEffects)(relation, access.getSchemaName(relation.schema));
     const object = functions.get(toFunctionId(id));
-    return object === undefined ? NO_DIRECT_EFFECTS : getDirectFunctionEffects(object, this.#findBehavior(object));
+    if (object === undefined) return NO_DIRECT_EFFECTS;
+    const behavior = this.#findBehavior(object);
+    if (behavior === null && this.#isStableInUnknownLibrary(object)) return UNKNOWN_LIBRARY_EFFECTS;
+    return getDirectFunctionEffects(object, behavior);
+  }
+
+  /** A preloaded library may load the one with the functions itself, so the extension's name counts too. */
+  #isStableInUnknownLibrary({ kind, stableLibrary, extension }: CatalogFunction): boolean {
+    if (kind !== 'trusted' || stableLibrary === null) return false;
+    return this.#unknownLibraries.some(name => name === extension || name === getLibraryName(stableLibrary));
   }
 
   #formatPath(key: string): string {

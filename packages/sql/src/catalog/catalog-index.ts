@@ -46,6 +46,7 @@ export interface CatalogFunction extends NamedObject {
   readonly signature: Signature | null;
   readonly extension: string | null;
   readonly hasBuiltinTwin: boolean;
+  readonly stableLibrary: string | null;
   readonly analysis: FunctionSourceAnalysis | null;
 }
 
@@ -239,6 +240,7 @@ export class CatalogIndex {
       signature,
       extension = null,
       hasBuiltinTwin = false,
+      stableLibrary = null,
     ] of rows.functions) {
       const [id, analysis] = [this.#register(`f${oid}`), analyses.get(oid) ?? null];
       this.functions.add({
@@ -253,6 +255,7 @@ export class CatalogIndex {
         signature,
         extension,
         hasBuiltinTwin,
+        stableLibrary,
         analysis,
       });
     }

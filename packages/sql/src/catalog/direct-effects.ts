@@ -138,6 +138,9 @@ export function getWriteEffects({ name, kind }: CatalogRelation, schemaName: str
     : NO_DIRECT_EFFECTS;
 }
 
+/** The effects of a STABLE function that may read what a preloaded library keeps in one server's memory. */
+export const UNKNOWN_LIBRARY_EFFECTS: DirectEffects = effects('of a preloaded library that is not known');
+
 export function getDirectFunctionEffects(
   { name, kind: declaredKind, analysis }: Pick<CatalogFunction, 'name' | 'kind' | 'analysis'>,
   behavior: FunctionBehavior | null,

@@ -73,6 +73,7 @@ const SESSION_VARIABLE_PATTERN = `CASE WHEN l.lanname ~ 'perl' THEN '_SHARED|\\m
  * One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called
  * with field notation (`row.name`). `definer` is the OID of the owner of a SECURITY DEFINER function, and otherwise
  * null. `hasBuiltinTwin` is true if a built-in function has the same name and accepts exactly the same calls.
+ * `stableLibrary` is the library of a STABLE C function that SQL can call, and otherwise null.
  */
 export type FunctionRow = readonly [
   id: number,
@@ -87,6 +88,7 @@ export type FunctionRow = readonly [
   signature: Signature | null,
   extension?: string | null,
   hasBuiltinTwin?: boolean,
+  stableLibrary?: string | null,
 ];
 
 /**
@@ -154,7 +156,8 @@ const selectFunctions = (inSpan: string): string =>
     p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0),
     l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END, ${FUNCTION_SIGNATURE}, e.extname,
     p.oid >= 16384 AND p.pronargdefaults = 0 AND p.provariadic = 0 AND p.proargnames IS NULL AND (SELECT count(*) > 0 FROM pg_proc own
-      WHERE own.proname = p.proname AND own.proargtypes = p.proargtypes AND own.pronamespace = 'pg_catalog'::regnamespace AND own.oid <> p.oid AND own.provariadic = 0)`,
+      WHERE own.proname = p.proname AND own.proargtypes = p.proargtypes AND own.pronamespace = 'pg_catalog'::regnamespace AND own.oid <> p.oid AND own.provariadic = 0),
+    CASE WHEN l.lanname = 'c' AND p.provolatile = 's' AND 'internal'::regtype <> ALL(p.proargtypes) THEN p.probin END`,
     `${FUNCTIONS_WITH_EXTENSIONS} LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
     WHERE p.oid ${inSpan} AND (p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype))`,
   );
