@@ -7,6 +7,7 @@ import { installTlsFiles, tlsFilePaths } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';
+import { hasForcedCronWorkers } from '@understudy/postgres/instance';
 import { type MachineFiles, openMachineFiles } from './machine-files.ts';
 import { readWalLimits } from './maintenance/wal-retention-check.ts';
 import type { AgentOptions } from './messages.ts';
@@ -42,5 +43,6 @@ export async function prepareServerSpec(
     tlsDirectory,
     operatorSettings: postgres,
   };
-  return { provider, account, paths, settings, credentials };
+  const hadForcedCronWorkers = await hasForcedCronWorkers(paths.dataDirectory);
+  return { provider, account, paths, settings, credentials, hadForcedCronWorkers };
 }

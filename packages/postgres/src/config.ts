@@ -4,7 +4,7 @@ export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
 export { readUnsafeCommitDefaults, UNSAFE_COMMIT_DEFAULTS_SQL } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
 export { planFileRepairs } from './config/file-repairs.ts';
-export { findMissingLibraries } from './config/libraries.ts';
+export { findMissingLibraries, listLibraryFiles } from './config/libraries.ts';
 export { withManagedHbaRules } from './config/managed-hba.ts';
 export { readMemberConfiguration, removeSavedConfiguration, saveConfiguration } from './config/member-configuration.ts';
 export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';

@@ -30,6 +30,13 @@ export {
   readPreloadedLibraries,
 } from './instance/needed-libraries.ts';
 export { type ServerObservation } from './instance/observe.ts';
+export {
+  hasForcedCronWorkers,
+  linkCronPorts,
+  readCronDatabase,
+  redirectCronJobs,
+  type StrayCronJobs,
+} from './instance/pg-cron.ts';
 export { findListeningPostmasterPid, findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
 export { terminateReaders } from './instance/replay-wait.ts';
 export { advanceSequences } from './instance/sequences.ts';

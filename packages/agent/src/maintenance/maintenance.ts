@@ -3,7 +3,7 @@
 // - restoring the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs);
 // - keeping the managed settings in force;
 // - ending the backends of lost clients;
-// - maintaining replication slots and subscriptions;
+// - maintaining replication slots, subscriptions and the addresses of pg_cron's jobs;
 // - checking for corruption, collation changes, missing libraries, tablespace directories shared with another member,
 //   and anything that holds back VACUUM.
 //
@@ -27,6 +27,7 @@ import { ArchiveCommandCheck } from './archive-command-check.ts';
 import { CollationCheck, type CollationCheckDependencies } from './collation-check.ts';
 import { CopyRestartpoints } from './copy-restartpoints.ts';
 import { CorruptionCheck } from './corruption-check.ts';
+import { CronJobs } from './cron-jobs.ts';
 import { FailingSteps } from './failing-steps.ts';
 import { LogAndSlotHousekeeping } from './housekeeping.ts';
 import { LibraryCheck } from './library-check.ts';
@@ -73,6 +74,7 @@ export class ServerMaintenance {
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
   readonly #libraryCheck: LibraryCheck;
+  readonly #cronJobs: CronJobs;
   readonly #tablespaceWatcher: TablespaceWatcher;
   readonly #slotMaintenance: SlotMaintenance;
   readonly #subscriptionGuard: SubscriptionGuard;
@@ -107,6 +109,7 @@ export class ServerMaintenance {
     this.#corruptionCheck = new CorruptionCheck(server, maintenanceClock);
     this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
     this.#libraryCheck = new LibraryCheck(server, maintenanceClock);
+    this.#cronJobs = new CronJobs(server, now);
     this.#slotMaintenance = new SlotMaintenance(server, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
@@ -214,6 +217,7 @@ export class ServerMaintenance {
     // These checks open connections, so they wait until a failover is complete.
     if (isServing || (server.kind === 'replica' && view.state.standby)) {
       void this.#steps.watch('listing the needed libraries', this.#libraryCheck.listIfDue(view, report));
+      void this.#steps.watch("directing pg_cron's jobs", this.#cronJobs.runIfDue(view.state, acceptsWrites));
       this.#track('library-missing', this.#libraryCheck.checkFilesIfDue(view));
     }
     this.#statisticsRefresh.update(view.state, acceptsWrites);

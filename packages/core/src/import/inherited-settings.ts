@@ -62,12 +62,13 @@ export function selectSettingsOfCopy(settings: ServerWideSettings): PostgresSett
   return {
     ...inherited,
     ...(libraries && { shared_preload_libraries: libraries.join() }),
-    ...(preloadsPgCron(settings) && { 'cron.max_running_jobs': '0' }),
+    ...(preloadsPgCron(settings['shared_preload_libraries']?.value) && { 'cron.max_running_jobs': '0' }),
   };
 }
 
-export function preloadsPgCron(settings: ServerWideSettings): boolean {
-  return /\bpg_cron\b/.test(settings['shared_preload_libraries']?.value ?? '');
+/** Takes a value of shared_preload_libraries. */
+export function preloadsPgCron(libraries = ''): boolean {
+  return /\bpg_cron\b/.test(libraries);
 }
 
 /**

@@ -230,11 +230,12 @@ function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readon
     ...resultIfAny(unreadable, list =>
       warningResult(`The role cannot read these settings of the server, so they are not copied: ${list}.`, setThem),
     ),
-    ...(preloadsPgCron(source.settings) && !('cron.max_running_jobs' in operatorSettings)
+    ...(preloadsPgCron(source.settings['shared_preload_libraries']?.value) &&
+    !('cron.max_running_jobs' in operatorSettings)
       ? [
           warningResult(
             'pg_cron starts no jobs in the copy, because they would run twice on the old server.',
-            'When that server is stopped, update nodename and nodeport in cron.job, and set cron.max_running_jobs under `postgres:`.',
+            "When that server is stopped, set nodename = '' and the primary's nodeport in cron.job, and then cron.max_running_jobs under `postgres:`.",
           ),
         ]
       : []),

@@ -14,12 +14,24 @@ import type { ServerSpec } from './spec.ts';
 
 const BLOCK_COMMENT = 'its own roles';
 const IDENT_MAP = 'understudy';
+const CRON_COMMENT = "# for pg_cron's jobs; safe only while no other account can reach the socket";
+
+/**
+ * Returns the rule with which pg_cron logs in as any role. Before PostgreSQL 16, a map cannot name all roles. Only the
+ * permissions of the socket and its directory then keep other accounts out.
+ */
+const renderCronRule = (major: number): string =>
+  `local  all  all  ${major >= 16 ? `peer map=${IDENT_MAP}` : 'trust'}  ${CRON_COMMENT}`;
 
 /**
  * Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect
- * only other roles.
+ * only other roles. The rule for pg_cron stays as it is, unless `cronRules` is given.
  */
-export function withManagedHbaRules(hba: string, { settings }: Pick<ServerSpec, 'settings'>): string {
+export function withManagedHbaRules(
+  hba: string,
+  { settings }: Pick<ServerSpec, 'settings'>,
+  cronRules: readonly string[] = hba.split('\n').filter(line => line.endsWith(CRON_COMMENT)),
+): string {
   const otherRoles = [AGENT_ROLE, ROUTER_ROLE];
   const allRoles = [REPLICATION_ROLE, ...otherRoles];
   const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
@@ -36,6 +48,7 @@ export function withManagedHbaRules(hba: string, { settings }: Pick<ServerSpec, 
     `local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`,
     `local  all  ${allRoles.join(',')}  scram-sha-256`,
     ...(settings.tlsDirectory === null ? [line('host', allRoles, 'all', 'scram-sha-256')] : tlsRules),
+    ...cronRules,
   ]);
 }
 
@@ -47,11 +60,17 @@ export async function reconcileHbaRules(spec: ServerSpec): Promise<'changed' | '
   const { account, paths } = spec;
   // An agent that runs as root connects as root.
   const osUsers = account === null ? [userInfo().username] : [account.name, 'root'];
+  const { major } = spec.provider.version;
+  const runsCronJobs = await exists(paths.cronDirectory);
+  const cronRules = runsCronJobs ? [renderCronRule(major)] : [];
   const identLines = osUsers.flatMap(user =>
     [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${user}  ${role}`),
   );
+  // The rule for pg_cron also matches a proxy, which may run as root, when it logs in for a client with a certificate.
+  if (runsCronJobs && major >= 16)
+    for (const user of new Set([...osUsers, 'root'])) identLines.push(`${IDENT_MAP}  ${user}  all`);
   const changed = [
-    await updateFile(account, paths.hbaFile, text => withManagedHbaRules(text, spec)),
+    await updateFile(account, paths.hbaFile, text => withManagedHbaRules(text, spec, cronRules)),
     await updateFile(account, join(paths.dataDirectory, 'pg_ident.conf'), text =>
       withManagedBlock(text, BLOCK_COMMENT, identLines),
     ),

@@ -26,7 +26,7 @@ const HOT_STANDBY_NAMES_SQL = HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join
  * Matches settings that the agent passes on the command line. On a replica, these include hot standby limits that the
  * agent has raised to the primary's values. `listPendingRestart` decides whether those await a restart.
  */
-const SET_BY_AGENT_SQL = `(s.name IN ('unix_socket_directories', 'config_file', 'data_directory') OR (s.source = 'command line' AND s.name IN (${HOT_STANDBY_NAMES_SQL})))`;
+const SET_BY_AGENT_SQL = `(s.name IN ('unix_socket_directories', 'config_file', 'data_directory') OR (s.source = 'command line' AND s.name IN ('unix_socket_permissions', 'cron.use_background_workers', ${HOT_STANDBY_NAMES_SQL})))`;
 
 /**
  * Selects the settings that await a restart, and also the hot standby limits. Each row has the running value and the

@@ -230,8 +230,8 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       // A read on a replica may have to wait for WAL records that no commit has flushed on the primary. Such records
       // are only sent once the WAL writer flushes them, which takes up to 200 ms with the default delay.
       ['wal_writer_delay', '10ms'],
-      // Otherwise pg_cron connects to the host and port that a job was scheduled on, which fails after a failover.
-      ['cron.use_background_workers', 'on'],
+      // A job with this host runs on whichever member is the primary; see instance/pg-cron.ts.
+      ['cron.host', ''],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
       ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],

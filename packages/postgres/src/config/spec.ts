@@ -14,6 +14,8 @@ export interface ServerSpec {
   readonly account: OsAccount | null;
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
+  /** The result of `hasForcedCronWorkers`, from before this process rewrote the configuration. */
+  readonly hadForcedCronWorkers?: boolean;
   readonly credentials: Credentials;
 }
 

@@ -16,6 +16,8 @@ export interface MemberPaths {
   /** Holds diverged WAL (WAL that a former primary wrote and no other member received), saved for the operator. */
   readonly divergedDirectory: string;
   readonly hbaFile: string;
+  /** Holds links to the server's socket. Exists only if pg_cron's jobs log in there; see instance/pg-cron.ts. */
+  readonly cronDirectory: string;
 }
 
 export function memberPaths(memberDirectory: string): MemberPaths {
@@ -24,6 +26,7 @@ export function memberPaths(memberDirectory: string): MemberPaths {
     memberDirectory,
     dataDirectory,
     hbaFile: join(dataDirectory, 'pg_hba.conf'),
+    cronDirectory: join(memberDirectory, 'cron'),
     logFile: join(memberDirectory, 'postgres.log'),
     passfileDirectory: join(memberDirectory, 'pass'),
     divergedDirectory: join(memberDirectory, 'diverged'),

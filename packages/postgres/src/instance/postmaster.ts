@@ -7,6 +7,7 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import {
+  exists,
   findProcess,
   isPidInUse,
   listServerProcesses,
@@ -67,6 +68,7 @@ export async function spawnPostmaster(
   await removeSocketAndLockFiles(paths.memberDirectory);
   const memberSocketDirectory = socketDirectory(paths.memberDirectory);
   const socketDirectories = formatSocketDirectories(memberSocketDirectory === null ? [] : [memberSocketDirectory]);
+  const cronEnvironment = (await exists(paths.cronDirectory)) && { PGHOST: paths.cronDirectory };
   const log = await openPostmasterLog(account, paths.logFile);
   try {
     const child = spawn(
@@ -75,7 +77,7 @@ export async function spawnPostmaster(
       {
         ...spawnOptionsForAccount(account),
         cwd: '/',
-        env: postgresEnvironment(),
+        env: { ...postgresEnvironment(), ...cronEnvironment },
         detached: true,
         stdio: ['ignore', log.fd, log.fd],
       },

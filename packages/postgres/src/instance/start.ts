@@ -17,6 +17,7 @@ import { removeUnusedTimelinePlaceholders } from '../formats/timeline-files.ts';
 import { removeIncompleteFirstSegments } from '../formats/wal-reader.ts';
 import { markWrongCopy } from './database-copies.ts';
 import { fenceServer } from './fence.ts';
+import { prepareCronDirectory } from './pg-cron.ts';
 import { writeReplicationSettings } from './replication.ts';
 
 /**
@@ -51,11 +52,13 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   await removeUnusedTimelinePlaceholders(dataDirectory);
   if (startRole.role === 'replica') await removeIncompleteFirstSegments(dataDirectory);
   await markWrongCopy(spec);
-  await Promise.all([reconcileHbaRules(spec), restoreIncludes(spec)]);
+  await restoreIncludes(spec);
   await writeReplicationSettings(spec, {
     synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },
     upstream: startRole.role === 'primary' ? null : startRole.upstream,
   });
+  const cronArgs = await prepareCronDirectory(spec);
+  await reconcileHbaRules(spec);
   await rm(join(dataDirectory, 'recovery.signal'), { force: true });
   if (startRole.role === 'replica' && spec.provider.version.major >= 19)
     await removeSlotFiles(dataDirectory, [CONFLICT_DETECTION_SLOT]);
@@ -66,7 +69,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   }
   if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
-  return await computeStartupArgs(spec, startRole.role);
+  return [...(await computeStartupArgs(spec, startRole.role)), ...cronArgs];
 }
 
 /**
