@@ -1,4 +1,8 @@
-import { afterEach, beforeEach, expect, it } from 'vitest';
+import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterEach, beforeEach, expect, it, onTestFinished } from 'vitest';
 import type { StatementStatisticsResponse } from '../../../packages/server/src/api/types.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
@@ -84,18 +88,99 @@ it("G16: an extension is not created beside another role's function that its scr
   expectSuccess(await add('earthdistance'));
 });
 
-it.runIf(has('postgresql-15', 'pg_cron'))("pg_cron's jobs run after a failover", async () => {
-  expectSuccess(await cluster.up('--postgres', '15'));
-  expectSuccess(await add('pg_cron'));
+it('G14: an extension is ready only if its library loads, and is preloaded where that may be needed', async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded'));
   const client = await connect();
-  await client.query('CREATE TABLE ticks (port text)');
-  await client.query("SELECT cron.schedule('* * * * *', $$INSERT INTO ticks VALUES (current_setting('port'))$$)");
-  const { primary } = await cluster.waitUntilHealthy();
-  expect(await cluster.killPrimary()).not.toBe(primary);
-  const { port } = primaryOf(await cluster.status());
-  const hasRun = async () => (await client.query('SELECT FROM ticks WHERE port = $1', [port])).rowCount || null;
-  await until('a run on the new primary', hasRun, 130_000);
+  const directory = mkdtempSync(join(tmpdir(), 'extensions-'));
+  onTestFinished(() => rmSync(directory, { recursive: true }));
+  chmodSync(directory, 0o755);
+  mkdirSync(join(directory, 'extension'));
+  const [{ setting }] = (await client.query("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")).rows;
+  // Copies of contrib modules stand in for the libraries.
+  const modules = { plain: 'citext', hooked: 'passwordcheck', pg_ivm: 'auth_delay', broken: null };
+  for (const [name, module] of Object.entries(modules)) {
+    writeFileSync(join(directory, 'extension', `${name}.control`), "default_version = '1'");
+    writeFileSync(join(directory, 'extension', `${name}--1.sql`), '');
+    writeFileSync(join(directory, `${name}.so`), module === null ? '' : readFileSync(`${setting}/${module}.so`));
+  }
+  expectSuccess(await cluster.command('config', 'set', 'extension_control_path', `$system:${directory}`));
+  expectSuccess(await cluster.command('config', 'set', 'dynamic_library_path', `$libdir:${directory}`));
+
+  expect((await add('plain')).stdout).toContain('is ready');
+  expect(oneLine((await add('broken')).stderr)).toContain('n1 cannot load it');
+  expect((await add('hooked')).stdout).toContain('may not work yet');
+  await client.query('ALTER DATABASE postgres SET session_preload_libraries = hooked');
+  await until('the replicas have the setting', async () => (await add('hooked')).stdout.includes('is ready'));
+  expect((await add('pg_ivm')).stdout).toContain('is ready');
+  expect((await client.query('SHOW shared_preload_libraries')).rows).toEqual([{ shared_preload_libraries: 'pg_ivm' }]);
   await client.end();
+});
+
+it.runIf(has('postgresql-15', 'pg_cron'))(
+  "G10, G16: pg_cron's jobs run as by default, and follow the primary",
+  async () => {
+    expectSuccess(await cluster.up('--postgres', '15'));
+    expectSuccess(await add('pg_cron'));
+    const client = await connect();
+    const { primary } = await cluster.waitUntilHealthy();
+    const tick = (job: string): string => `INSERT INTO ticks VALUES ('${job}', current_setting('port'))`;
+    const schedule = (job: string, when = '* * * * *', command = tick(job)): string =>
+      `SELECT cron.schedule('${job}', '${when}', $$${command}$$)`;
+    await client.query(`CREATE TABLE ticks (job text, port text); CREATE ROLE tenant LOGIN;
+    GRANT ALL ON ticks, cron.job TO tenant; GRANT USAGE ON SCHEMA cron TO tenant; CREATE SCHEMA AUTHORIZATION tenant;
+    ${schedule('block', '* * * * *', `BEGIN; ${tick('block')}; COMMIT`)}; ${schedule('start', '@reboot')};
+    ${['earlier version', 'other host', 'other port'].map(job => schedule(job)).join(';')};
+    UPDATE cron.job SET nodename = 'localhost' WHERE jobname = 'earlier version';
+    UPDATE cron.job SET nodename = '127.0.0.1', nodeport = 1 WHERE jobname = 'other host';
+    UPDATE cron.job SET nodeport = 1 WHERE jobname = 'other port';
+    SET ROLE tenant; ${schedule('tenant')};
+    CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN ${tick('trap')}; RETURN NULL; END$$;
+    CREATE TRIGGER trap AFTER UPDATE ON cron.job EXECUTE FUNCTION trap(); RESET ROLE`);
+    const list = async (text: string): Promise<string> =>
+      (await client.query({ text, rowMode: 'array' })).rows.flat().sort().join();
+    const local = 'block,earlier version,start,tenant';
+    await until(
+      'the addresses',
+      async () => (await list("SELECT jobname FROM cron.job WHERE nodename = ''")) === local,
+    );
+
+    expect(await cluster.killPrimary()).not.toBe(primary);
+    const { id, host, port } = primaryOf(await cluster.status());
+    const hasRun = async () => (await list(`SELECT DISTINCT job FROM ticks WHERE port = '${port}'`)) === local;
+    await until('a run on the new primary', hasRun, 130_000);
+    expect(await list('SELECT DISTINCT job FROM ticks')).toBe(local);
+    expect(await list(`SELECT jobname FROM cron.job WHERE nodeport = ${port}`)).toBe(local);
+    await client.end();
+
+    expect(statSync(join(cluster.memberDirectory(id), `.s.PGSQL.${port}`)).mode & 0o077).toBe(0);
+    const stranger = new pg.Client({ host, port, user: 'tenant', password: 'wrong' });
+    await expect(stranger.connect()).rejects.toThrow('password authentication failed');
+  },
+);
+
+it('G16: the socket admits roles without a password only while pg_cron is preloaded', async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
+  const client = await connect();
+  await client.query('CREATE ROLE tenant LOGIN');
+  const [{ setting }] = (await client.query("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")).rows;
+  await client.end();
+  const { id, port } = primaryOf(await cluster.status());
+  const logIn = async (host: string): Promise<void> => {
+    const job = new pg.Client({ host, port, user: 'tenant', database: 'postgres', password: 'wrong' });
+    await job.connect();
+    await job.end();
+  };
+  const restartWith = async (libraries: string): Promise<void> => {
+    expectSuccess(await cluster.command('config', 'set', 'shared_preload_libraries', libraries));
+    expectSuccess(await cluster.command('cluster', 'restart', '--yes'));
+  };
+  const directory = cluster.memberDirectory(id);
+  writeFileSync(join(directory, 'pg_cron.so'), readFileSync(`${setting}/auth_delay.so`));
+  await restartWith(join(directory, 'pg_cron'));
+  await logIn(join(directory, 'cron'));
+  await expect(logIn('127.0.0.1')).rejects.toThrow('password authentication failed');
+  await restartWith('auth_delay');
+  await expect(logIn(directory)).rejects.toThrow('password authentication failed');
 });
 
 it.runIf(has('micromamba'))('pgvector is installed from conda-forge', async () => {

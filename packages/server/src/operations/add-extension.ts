@@ -7,19 +7,31 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { listPreloadedLibraries } from '@understudy/core/import';
+import { pollUntil } from '@understudy/os';
 import { type Connection, type Endpoint, getFirstRow, queryOnce, withConnection } from '@understudy/postgres/client';
 import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
-import { findCondaPackage, guessDebianPackage, needsPreload, withPreloadedLibrary } from '@understudy/sql/extensions';
+import {
+  findCondaPackage,
+  getLibraryName,
+  guessDebianPackage,
+  isKnownLibrary,
+  listPreloadedNames,
+  needsPreload,
+  withPreloadedLibrary,
+} from '@understudy/sql/extensions';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import type { ClusterSettingsController } from './cluster-settings.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
+import { hasExtension, loadLibraries, readPreloadSettings } from './extension-check.ts';
 import { assertNoPlantedObjects } from './planted-objects.ts';
 import type { RollingRestart } from './rolling-restart.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
+/** The time for each replica to replay CREATE EXTENSION, and to load the libraries. */
+const CHECK_TIMEOUT_MS = 60_000;
 
 export interface AddExtensionDeps {
   readonly context: OperationContext;
@@ -32,8 +44,8 @@ export interface AddExtensionDeps {
 }
 
 /**
- * Installs the extension on this machine if possible, checks that every member has it, preloads it if necessary, and
- * creates it. Throws `extension-missing`, `extension-failed`, and the errors of a rolling restart.
+ * Installs the extension on this machine if possible, checks that every member has it, preloads it if necessary,
+ * creates it, and checks that it works. Throws `extension-missing`, `extension-failed`, and the errors of a rolling restart.
  */
 export async function addExtension(
   deps: AddExtensionDeps,
@@ -41,12 +53,7 @@ export async function addExtension(
   timeoutMs: number,
 ): Promise<OperationResult> {
   try {
-    const steps = await new ExtensionAdder(deps, request, timeoutMs).run();
-    return deps.context.buildResult(
-      request.dryRun
-        ? `Would ${steps.join(', then ')}. Nothing was changed.`
-        : `${request.name} is ready in the database ${request.database}, on all members.`,
-    );
+    return deps.context.buildResult(await new ExtensionAdder(deps, request, timeoutMs).run());
   } catch (error) {
     if (!(error instanceof PostgresError)) throw error;
     throw new UnderstudyError('extension-failed', { name: request.name, why: error.message }, { cause: error });
@@ -65,9 +72,9 @@ class ExtensionAdder {
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Returns the steps that were taken, or that a dry run would take. */
-  async run(): Promise<readonly string[]> {
-    const { name, database } = this.#request;
+  /** Returns the message for the user. */
+  async run(): Promise<string> {
+    const { name, database, dryRun } = this.#request;
     const stopped = this.#deps.context.status.members.find(({ state }) => state !== 'running');
     if (stopped)
       throw new UnderstudyError('extension-failed', {
@@ -78,14 +85,54 @@ class ExtensionAdder {
     await this.#inDatabase(connection => connection.query('SELECT'));
     await this.#installIfMissing();
     if (needsPreload(name)) await this.#preload();
-    await this.#step(`create it in the database ${database}`, () =>
-      this.#create().catch(async (error: Error) => {
-        if (needsPreload(name) || !error.message.includes('shared_preload_libraries')) throw error;
-        await this.#preload();
-        await this.#create();
-      }),
-    );
-    return this.#steps;
+    if (dryRun)
+      return `Would ${[...this.#steps, `create it in the database ${database}`].join(', then ')}. Nothing was changed.`;
+    const doubtful = await this.#createAndCheck().catch(async (error: Error) => {
+      if (needsPreload(name) || !error.message.includes('shared_preload_libraries')) throw error;
+      await this.#preload();
+      return await this.#createAndCheck();
+    });
+    // Some libraries work without preloading, and others prevent the server's start if they are preloaded.
+    if (doubtful.length > 0)
+      return `${name} was created in the database ${database}, but may not work yet: its library ${doubtful.join(', ')} has hooks, which act only in the sessions that have loaded it. If its manual asks for that, add it to shared_preload_libraries or session_preload_libraries with \`understudy config set\`.`;
+    const hasDelayed = this.#deps.context.status.members.some(({ applyDelayMs }) => applyDelayMs !== undefined);
+    return `${name} is ready in the database ${database}, on all members${hasDelayed ? ' but the delayed ones' : ''}.`;
+  }
+
+  /** Returns the names of the unknown libraries that may have to be preloaded, and that a member has not preloaded. */
+  async #createAndCheck(): Promise<readonly string[]> {
+    const { context, urls } = this.#deps;
+    const { name, database } = this.#request;
+    await this.#create();
+    const doubtful = new Set<string>();
+    for (const member of context.status.members.filter(({ applyDelayMs }) => applyDelayMs === undefined)) {
+      const fail = (why: string): Error =>
+        new UnderstudyError('extension-failed', { name, why: `${member.id} ${why}` });
+      // The session must preload what an application's would.
+      const options = { database, protocol: 'sql', keepsSessionDefaults: true, isSuperuser: false } as const;
+      await withConnection(
+        { ...urls.memberEndpoint(member), ...options },
+        { timeoutMs: 2 * CHECK_TIMEOUT_MS },
+        async connection => {
+          await connection.query(`${this.#sessionSql}; SET search_path = pg_catalog; SET role = none`);
+          const hasReplayed = async (): Promise<true | null> => (await hasExtension(connection, name)) || null;
+          if (!(await pollUntil(hasReplayed, { intervalMs: 50, timeoutMs: CHECK_TIMEOUT_MS })))
+            throw fail('has not replayed its creation yet');
+          const preloaded = listPreloadedNames(await readPreloadSettings(connection));
+          if (needsPreload(name) && !preloaded.includes(name))
+            throw fail(
+              'has not preloaded it, so its own value of shared_preload_libraries may override the shared one',
+            );
+          const withHooks = await loadLibraries(connection, name).catch((error: Error) => {
+            throw fail(`cannot load it: ${error.message}`);
+          });
+          if (!isKnownLibrary(name) && !preloaded.includes(name))
+            for (const library of withHooks.map(getLibraryName))
+              if (!isKnownLibrary(library) && !preloaded.includes(library)) doubtful.add(library);
+        },
+      );
+    }
+    return [...doubtful];
   }
 
   async #step(description: string, perform: () => Promise<unknown>): Promise<void> {
@@ -175,13 +222,18 @@ class ExtensionAdder {
   }
 
   async #inDatabase<T>(use: (connection: Connection) => Promise<T>, timeoutMs = QUERY_TIMEOUT_MS): Promise<T> {
-    // The database's own search path decides the extension's schema, but its timeouts are meant for applications.
-    const overrides = Object.entries(getInternalSessionSettings(this.#deps.installation.provider.version.major));
+    // The database's own search path decides the extension's schema.
     const options = { database: this.#request.database, protocol: 'sql', keepsSessionDefaults: true } as const;
     return await withConnection({ ...this.#primary, ...options }, { timeoutMs }, async connection => {
-      await connection.query(overrides.map(([name, value]) => `SET ${name} = '${value}'`).join('; '));
+      await connection.query(this.#sessionSql);
       return await use(connection);
     });
+  }
+
+  /** Overrides the defaults that are meant for applications, such as timeouts. */
+  get #sessionSql(): string {
+    const overrides = Object.entries(getInternalSessionSettings(this.#deps.installation.provider.version.major));
+    return overrides.map(([name, value]) => `SET ${name} = '${value}'`).join('; ');
   }
 
   get #primary(): Endpoint {
