@@ -538,8 +538,20 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`CONNECTION LIMIT` of a role',
-    how: 'The router counts clients against the limit, as PostgreSQL counts connections. Superusers are exempt in both.',
+    how: 'Each proxy counts its own clients against the limit, so two proxies admit twice as many. Superusers are exempt, as on a server.',
     why: 'The servers see fewer connections than there are clients.',
+    allows: null,
+  },
+  {
+    what: "An extension's hook on logins, such as credcheck's or auth_delay's",
+    how: "It sees the login of a backend, not that of each client: the address is the router's, and a wrong password never reaches it. So it bans and delays nobody, and logs only backends.",
+    why: 'The router authenticates clients itself, and gives them backends that are already logged in.',
+    allows: null,
+  },
+  {
+    what: 'A stored setting that a login cannot apply, such as `ALTER ROLE … SET role` without the membership',
+    how: 'The login goes on without it, as on a server, but the client gets no warning. A connected client whose role would now be another one is disconnected with 55000 when it needs a new backend. After a text search configuration or a table access method is created or dropped, logins follow within about a second.',
+    why: "The warning belongs to the backend's login, and the router polls the catalog.",
     allows: null,
   },
   {
