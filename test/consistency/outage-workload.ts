@@ -19,6 +19,10 @@ const RETRY_PAUSE_MS = 200;
 const DIRECT_TIMEOUT_MS = 15_000;
 /** The counter whose value is the number of the newest table; see `changeSchema`. */
 const SCHEMA_KEY = 'schema';
+/** The counter of `commitOnce`. */
+const SINGLE_KEY = 'single commits';
+/** Enough that each worker of a proxy probably gets one. */
+const IDLE_READERS_PER_PROXY = 4;
 
 interface Reader {
   readonly name: string;
@@ -38,6 +42,8 @@ export class OutageWorkload extends WorkloadStats {
   readonly #clients: ReconnectingClient[] = [];
   readonly #readerClients: ReconnectingClient[] = [];
   #reconnections = 0;
+  /** The unfinished reads of {@link openIdleReaders}. */
+  #singleReads = 0;
   #isStopped = false;
   staleReads = 0;
 
@@ -82,11 +88,45 @@ export class OutageWorkload extends WorkloadStats {
     this.#acknowledged.set(SCHEMA_KEY, n);
   }
 
+  /** Commits one write in a session of its own. Each later read must show it. */
+  async commitOnce(config: pg.ClientConfig): Promise<void> {
+    const client = this.#createClient(config);
+    await this.#write(client, SINGLE_KEY, (this.#acknowledged.get(SINGLE_KEY) ?? 0) + 1);
+    client.close();
+  }
+
+  /**
+   * Opens sessions that have read nothing, so that only a read's own floor keeps it fresh. The returned function starts
+   * one read in each of them, for which {@link waitForProgress} then waits.
+   */
+  async openIdleReaders(): Promise<() => void> {
+    const readers = PROXIES.flatMap(proxy =>
+      Array.from({ length: IDLE_READERS_PER_PROXY }, () => ({
+        name: `idle reader at proxy ${proxy + 1}`,
+        client: this.#createClient({ connectionString: this.#machines.url(proxy) }),
+      })),
+    );
+    await Promise.all(readers.map(({ client }) => client.query('')));
+    return () => {
+      for (const { name, client } of readers) {
+        this.#singleReads += 1;
+        void this.#readAndCheck(client, name, 'autocommit', 0)
+          .catch(({ message }: Error) => this.recordFailedRead({ message: `${name}: ${message}` }))
+          .finally(() => {
+            this.#singleReads -= 1;
+            client.close();
+          });
+      }
+    };
+  }
+
   /** Resolves when each client of a proxy has begun and finished another step. Rejects if one of them hangs. */
   async waitForProgress(): Promise<void> {
     const before = new Map(this.#steps);
-    const listWaiting = (): string[] =>
-      [...this.#steps].flatMap(([name, steps]) => (steps < before.get(name)! + 2 ? [name] : []));
+    const listWaiting = (): string[] => [
+      ...[...this.#steps].flatMap(([name, steps]) => (steps < before.get(name)! + 2 ? [name] : [])),
+      ...(this.#singleReads > 0 ? ['idle readers'] : []),
+    ];
     await until(
       'progress of all clients',
       () => listWaiting().length === 0,
@@ -135,20 +175,25 @@ export class OutageWorkload extends WorkloadStats {
     let reconnections = 0;
     const read = async (n: number): Promise<void> => {
       reconnections = this.#reconnections;
-      const expected = new Map(this.#acknowledged);
-      const schema = n % 2 === 0 ? 'newest_schema' : `schema_${expected.get(SCHEMA_KEY)}`;
-      const sql = `select key, value from counters union all select '${SCHEMA_KEY}', n from ${schema}`;
-      const rows = await readInStyle<{ key: string; value: number }>(client, style, sql);
-      const getValue = (key: string): number => rows.find(row => row.key === key)?.value ?? 0;
-      const missed = [...expected].find(([key, value]) => getValue(key) < value);
-      if (missed === undefined) return;
-      const [key, value] = missed;
-      this.staleReads += 1;
-      this.anomalies.record('strong', ['stale'], () => `${name}: counter ${key} shows ${getValue(key)} after ${value}`);
+      await this.#readAndCheck(client, name, style, n);
     };
     return this.#repeat(name, style === 'login' ? LOGIN_PAUSE_MS : PAUSE_MS, read, ({ message }) => {
       if (reconnections === this.#reconnections) this.recordFailedRead({ message: `${name}: ${message}` });
     });
+  }
+
+  /** `n` is the number of the reader's step. */
+  async #readAndCheck(client: ReconnectingClient, name: string, style: ReadStyle, n: number): Promise<void> {
+    const expected = new Map(this.#acknowledged);
+    const schema = n % 2 === 0 ? 'newest_schema' : `schema_${expected.get(SCHEMA_KEY)}`;
+    const sql = `select key, value from counters union all select '${SCHEMA_KEY}', n from ${schema}`;
+    const rows = await readInStyle<{ key: string; value: number }>(client, style, sql);
+    const getValue = (key: string): number => rows.find(row => row.key === key)?.value ?? 0;
+    const missed = [...expected].find(([key, value]) => getValue(key) < value);
+    if (missed === undefined) return;
+    const [key, value] = missed;
+    this.staleReads += 1;
+    this.anomalies.record('strong', ['stale'], () => `${name}: counter ${key} shows ${getValue(key)} after ${value}`);
   }
 
   #writeThroughProxy(proxy: ProxyIndex): Promise<void> {

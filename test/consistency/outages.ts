@@ -126,16 +126,19 @@ export const OUTAGES = {
 
   // The proxies are frozen while only the replica that lags has answered them. Meanwhile that replica catches up and
   // becomes the whole cohort, so its old answer must not count under the new rule. Its replay is held back, so that a
-  // read with that floor would be stale.
+  // read with that floor would be stale. The usual readers cannot show that: they have waited since the proxies were
+  // cut off, and so need not see the later commit.
   'cohort-changes-under-frozen-proxies': async scene => {
-    const { machines, primary, replicas } = scene;
+    const { machines, workload, primary, replicas } = scene;
     const { network, proxies } = machines;
-    await makeSecondReplicaLag(scene);
-    const blocker = await blockReplay(scene, replicas[1]);
+    const startReads = await workload.openIdleReaders();
     for (const proxy of proxies) network.cut(proxy, [primary, replicas[0]]);
+    network.cut(replicas[1], [primary]);
+    const blocker = await blockReplay(scene, replicas[1]);
+    await workload.commitOnce(machines.directLogin(primary));
     network.cut(replicas[0], [primary]);
-    // After a long freeze, a proxy has so much to catch up on that its request to the store times out.
-    await sleep(2 * EXPOSURE_MS);
+    startReads();
+    await sleep(EXPOSURE_MS);
     for (const proxy of proxies) network.signalAll(proxy, 'SIGSTOP');
     network.heal(replicas[1]);
     await waitForCohort(scene, [replicas[1]]);

@@ -12,6 +12,11 @@ const SETTINGS = {
   // A read without a floor waits for the end of the fault, however slow the machine is.
   UNDERSTUDY_PROXY_HOLD_TIMEOUT_MS: '120000',
 };
+/** A fault that needs other settings gets a cluster of its own, so that the rest meet the defaults. */
+const OWN_SETTINGS: Partial<Record<OutageName, Readonly<Record<string, string>>>> = {
+  // After its freeze, a proxy would distrust its view, and discard the old answers for that reason.
+  'cohort-changes-under-frozen-proxies': { UNDERSTUDY_VIEW_TTL_MS: '60000' },
+};
 const MIN_READ_PERIOD_MS = 1500;
 /** Less than the lease, so that no new primary can answer the reads. */
 const MAX_READ_PERIOD_MS = 6000;
@@ -36,7 +41,24 @@ export async function runOutages(
   names: readonly OutageName[],
   onLine: (line: string) => void = () => undefined,
 ): Promise<OutagesReport> {
-  const machines = await Machines.start(SETTINGS);
+  const reports: OutagesReport[] = [];
+  for (const settings of new Set(names.map(name => OWN_SETTINGS[name]))) {
+    const group = names.filter(name => OWN_SETTINGS[name] === settings);
+    reports.push(await runOnOneCluster(group, { ...SETTINGS, ...settings }, onLine));
+  }
+  return {
+    outages: reports.flatMap(({ outages }) => outages),
+    writes: reports.reduce((sum, { writes }) => sum + writes, 0),
+    problems: reports.flatMap(({ problems }) => problems),
+  };
+}
+
+async function runOnOneCluster(
+  names: readonly OutageName[],
+  settings: Readonly<Record<string, string>>,
+  onLine: (line: string) => void,
+): Promise<OutagesReport> {
+  const machines = await Machines.start(settings);
   const workload = new OutageWorkload(machines);
   try {
     await workload.start();
