@@ -109,7 +109,8 @@ export class ActivityService {
     const message = [
       `Closed ${pluralize(count('closed'), 'pooled backend')}.`,
       count('inUse') > 0 && `${count('inUse')} more will be closed when their transaction or pinned session ends.`,
-      count('kept') > 0 && `${count('kept')} stayed open, as happens for clients whose password has changed.`,
+      count('kept') > 0 &&
+        `${count('kept')} stayed open for connected clients that can get no other, as after a new password or on a full server.`,
       ...missing.map(proxy => `Proxy ${proxy} did not answer.`),
     ]
       .filter(Boolean)

@@ -121,6 +121,36 @@ test('a client whose password has been rotated goes on', async () => {
   await client.end();
 });
 
+test.each([
+  ['loader', 'ALTER ROLE loader SET session_preload_libraries = auto_explain'],
+  ['leaver', 'REVOKE team_of_leaver FROM leaver'],
+])('an idle client goes on if a new backend would differ from its own: %s', async (user, change) => {
+  const login = await createRole(user);
+  await sql(first.primary, `CREATE ROLE team_of_${user} ROLE ${user}; ALTER ROLE ${user} SET role = team_of_${user}`);
+  const client = await connectClient(first, login);
+  await client.query('SELECT FROM pg_am');
+  await sql(first.primary, change);
+  const [{ now } = {}] = await sql(first.primary, 'SELECT now()::text');
+  await first.proxy.askClients({ kind: 'replace-backends', workerIndex: 0, database: null });
+  const isUntouched = `backend_start < '${now}' AND state_change < '${now}'`;
+  await until('each backend is closed or reset', async () => (await listBackends(user, isUntouched)).length === 0);
+  await client.query(WRITE);
+  expect((await client.query('SELECT current_user FROM pg_am')).rows[0].current_user).toBe(`team_of_${user}`);
+  await client.end();
+});
+
+test('a client from before a change of its defaults gets a new backend too, and keeps its defaults', async () => {
+  const login = await createRole('veteran');
+  await sql(first.primary, "ALTER ROLE veteran SET work_mem = '1MB'");
+  const client = await connectClient(first, login);
+  await sql(first.primary, "ALTER ROLE veteran SET work_mem = '2MB'");
+  const before = await fillPools(login);
+  expect(await reconnect()).not.toContain('stayed open');
+  expect(keepOld(await listBackends('veteran'), before)).toEqual([]);
+  expect((await client.query(`${WRITE}, current_setting('work_mem') AS size`)).rows[0].size).toBe('1MB');
+  await client.end();
+});
+
 test('ALTER EXTENSION runs on a new backend, and those of other roles and proxies are replaced after it', async () => {
   const [dba, app] = [await createRole('dba', 'SUPERUSER'), await createRole('app')];
   const client = await connectClient(second, dba);

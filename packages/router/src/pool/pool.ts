@@ -531,7 +531,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (role === 'replica' || user.clientCount === 0) return connection.end();
     const checkLogin = async (): Promise<boolean | null> => {
       const hasRoom = this.limits.every(limit => limit === this.ownLimit || limit.used < limit.max);
-      return user.isCurrent && hasRoom && !this.#closed ? await this.#open(null, Promise.resolve()) : null;
+      return hasRoom && !this.#closed ? await this.#open(null, Promise.resolve()) : null;
     };
     this.#loginCheck ??= this.#budget.loginChecks.run(checkLogin).finally(() => {
       this.#loginCheck = null;
@@ -661,7 +661,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #onOpenFailed(waiter: PoolWaiter | null, error: Error): void {
     if (isLoginRevoked(error) && !this.#closed && error !== this.#revocation?.error) {
       this.#revocation = { error, atMs: performance.now() };
-      this.#observer.onLoginRevoked(error as LoginRefused);
+      // After a mere check, the clients keep the connections that they have, and need not be ended.
+      if (waiter !== null) this.#observer.onLoginRevoked(error as LoginRefused);
     }
     if (this.#closed || waiter === null || waiter.isDone) return waiter?.settle(new CheckoutSuperseded());
     const code = error instanceof LoginRefused ? error.fields.code : null;
