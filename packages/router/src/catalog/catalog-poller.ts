@@ -512,6 +512,7 @@ export class CatalogPoller {
     const beganAtMs = performance.now();
     let hasSeenChange = false;
     let changedIds: readonly string[];
+    const unloggedCount = this.#index.unloggedTables.size;
     let changedParts: ReadonlySet<number> | null = null;
     const reader = readCatalogChanges(this.#index, hasChanged => {
       this.#scanDurationMs = performance.now() - beganAtMs;
@@ -536,7 +537,11 @@ export class CatalogPoller {
     // A statement may have run that code before the router heard of the change, and then no audit followed it.
     if (changedIds.some(id => this.graph?.mayLeaveState(id))) this.#options.onNewStatefulCode(this.#completeUntilMs);
     // pgtt lists its templates of temporary tables at login. An older backend would write into the shared template.
-    if (this.hasUnknownLibrary && changedIds.some(id => this.#index.unloggedTables.has(id)))
+    const { unloggedTables } = this.#index;
+    if (
+      this.hasUnknownLibrary &&
+      (unloggedTables.size < unloggedCount || changedIds.some(id => unloggedTables.has(id)))
+    )
       this.#options.onNewStatefulCode(Number.NEGATIVE_INFINITY);
     return true;
   }

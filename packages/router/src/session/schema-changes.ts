@@ -36,8 +36,8 @@ export class SchemaChangeTracker {
   #unreadFunction: 'none' | 'defined' | 'may-have-run' = 'none';
   /** When the session last reported a change (monotonic clock), or null if it never has. */
   #announcedAtMs: number | null = null;
-  /** True if ALTER EXTENSION … UPDATE has succeeded since then. */
-  #hasUpdatedExtension = false;
+  /** True if a statement since then has changed what a library loads into a backend, as ALTER EXTENSION does. */
+  #hasOutdatedBackends = false;
 
   constructor(components: Components) {
     this.#components = components;
@@ -83,9 +83,13 @@ export class SchemaChangeTracker {
 
   /** Call this for each request of a transaction, on any server. `status` is the transaction status afterwards. */
   onCompleted(entry: InFlightRequest, status: TransactionStatus): void {
+    const { catalog, client, inFlight } = this.#components;
+    if (catalog.hasUnknownLibrary && mayCreateGlobalTemporaryTable(entry.request)) {
+      this.#pending.record('any');
+      this.#hasOutdatedBackends = true;
+    }
     this.#follow(entry, status);
     if (this.unconfirmed === null) return;
-    const { catalog, client, inFlight } = this.#components;
     const causesPoll = this.unconfirmed === 'any' || !catalog.hasPostponedPoll;
     if (causesPoll && status === 'I' && inFlight.size === 0 && entry.connection.role === 'primary')
       client.setHeld(true);
@@ -120,7 +124,7 @@ export class SchemaChangeTracker {
     const { context } = this.#components;
     this.#report(this.#pending.apply(statement, isAborted));
     afterDatabaseCommand(context, statement);
-    this.#hasUpdatedExtension ||= statement.facts.has('updates-extension');
+    this.#hasOutdatedBackends ||= statement.facts.has('updates-extension');
     if (statement.kind === 'utility' && statement.vacuum) context.positions.recordSchemaChange();
     if (statement.kind !== 'transaction' || statement.control.kind !== 'commit-prepared') return;
     if (context.databases.preparedTransactionHasDdl(statement.control.name)) this.#report(COMMITTED);
@@ -146,8 +150,8 @@ export class SchemaChangeTracker {
     context.positions.recordSchemaChange();
     context.databases.onSchemaChange(database, change);
     const sent = [context.peers.broadcast({ kind: 'definition-changed', database, change })];
-    if (this.#hasUpdatedExtension) {
-      this.#hasUpdatedExtension = false;
+    if (this.#hasOutdatedBackends) {
+      this.#hasOutdatedBackends = false;
       context.pools.replaceConnections(database);
       sent.push(context.peers.broadcast({ kind: 'extension-updated', database }));
     }
@@ -185,3 +189,11 @@ function mayHaveCommittedUnseen(
     ? hasUnknownText
     : status === 'I' && !hasRunNothing && mayCommitInternally && request.statements.some(mayChangeCatalog);
 }
+
+/**
+ * pgtt turns this statement into the creation of a shared template, which only later backends know to be one. It also
+ * accepts the word GLOBAL in a comment, and no parse tree has that word.
+ */
+const mayCreateGlobalTemporaryTable = ({ effects, messages }: ClientRequest): boolean =>
+  effects.some(({ kind }) => kind === 'temporary-object') &&
+  messages.some(({ chunk, start, end }) => /\bglobal\W+temp/i.test(chunk.toString('latin1', start, end)));

@@ -34,14 +34,17 @@ export class PendingDdl {
     return this.#change;
   }
 
+  record(change: CatalogChange): void {
+    if (change !== 'none' && exceedsChange(change, this.#change ?? 'none'))
+      this.#change = change === 'hidden-state' ? 'any' : change;
+  }
+
   /**
    * Records a statement that the server has completed. `isAborted` is true if the transaction had failed before; COMMIT
    * and PREPARE TRANSACTION then roll back.
    */
   apply(statement: Statement, isAborted: boolean): DdlOutcome {
-    const change = statement.catalogChange;
-    if (change !== 'none' && exceedsChange(change, this.#change ?? 'none'))
-      this.#change = change === 'hidden-state' ? 'any' : change;
+    this.record(statement.catalogChange);
     if (statement.kind !== 'transaction') return NONE;
     const { control } = statement;
     switch (control.kind) {

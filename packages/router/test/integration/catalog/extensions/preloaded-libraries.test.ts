@@ -1,6 +1,6 @@
 // Tests how the router treats preloaded libraries. The contrib module fuzzystrmatch stands in for an unknown one.
 
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { sql } from '../../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -34,6 +34,8 @@ afterAll(() => fixture?.close());
 /** A proxy remembers libraries, so each test has its own. */
 async function startProxy(change: Parameters<typeof startExtraProxy>[1] = {}): Promise<ProxyFixture> {
   const proxy = await startExtraProxy(fixture, change);
+  // Proxies share the server's connections, and one that is short of them closes idle backends.
+  onTestFinished(() => fixture.extraProxies.pop()!.stop());
   await define(proxy, 'SELECT');
   return proxy;
 }
@@ -61,14 +63,29 @@ test('G10: a temporary table pins its session after a transaction block too', as
   expect([await valueOf(other, HAS_TABLE), await valueOf(c, HAS_TABLE)]).toEqual([false, true]);
 });
 
-test('a new unlogged table, which may be the template of a temporary one, replaces the backends', async () => {
-  const proxy = await startProxy();
+async function getBackendOfLogin(proxy: ProxyFixture): Promise<unknown> {
   const c = await connectClient(proxy, { user: 'loader', password: 'pw' });
-  const getBackend = () => valueOf(c, 'INSERT INTO item VALUES (pg_backend_pid()) RETURNING id');
-  await define(proxy, 'SELECT');
-  const before = await getBackend();
-  await define(proxy, 'CREATE UNLOGGED TABLE template ()');
-  expect(await getBackend()).not.toBe(before);
+  // Without a table, the call would pin the session, whose backend is then closed anyway.
+  return await valueOf(c, '/* understudy:primary */ SELECT pg_backend_pid() FROM pg_am').finally(() => c.end());
+}
+
+test('backends are replaced when an unlogged table, which may be a template, is created or dropped', async () => {
+  const proxy = await startProxy();
+  for (const ddl of ['CREATE UNLOGGED TABLE template ()', 'DROP TABLE template']) {
+    const before = await getBackendOfLogin(proxy);
+    await define(proxy, ddl);
+    expect(await getBackendOfLogin(proxy), ddl).not.toBe(before);
+  }
+});
+
+test('G10: no login after CREATE GLOBAL TEMPORARY TABLE gets a backend from before it', async () => {
+  const proxy = await startProxy();
+  const dba = await connectClient(proxy, { options: '-c session_preload_libraries=fuzzystrmatch' });
+  const before = await getBackendOfLogin(proxy);
+  await dba.query('CREATE TEMPORARY TABLE own ()');
+  expect(await getBackendOfLogin(proxy)).toBe(before);
+  await dba.query('CREATE /*GLOBAL*/ TEMPORARY TABLE cart ()');
+  expect(await getBackendOfLogin(proxy)).not.toBe(before);
 });
 
 test('known libraries, and those of a refused login, change no route', async () => {
