@@ -110,10 +110,12 @@ it('G14: an extension is ready only if its library loads, and is preloaded where
   expect(oneLine((await add('broken')).stderr)).toContain('n1 cannot load it');
   expect((await add('hooked')).stdout).toContain('may not work yet');
   await client.query('ALTER DATABASE postgres SET session_preload_libraries = hooked');
+  await client.end();
   await until('the replicas have the setting', async () => (await add('hooked')).stdout.includes('is ready'));
   expect((await add('pg_ivm')).stdout).toContain('is ready');
-  expect((await client.query('SHOW shared_preload_libraries')).rows).toEqual([{ shared_preload_libraries: 'pg_ivm' }]);
-  await client.end();
+  const later = await connect();
+  expect((await later.query('SHOW shared_preload_libraries')).rows).toEqual([{ shared_preload_libraries: 'pg_ivm' }]);
+  await later.end();
 });
 
 it.runIf(has('postgresql-15', 'pg_cron'))(

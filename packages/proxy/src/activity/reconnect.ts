@@ -11,7 +11,7 @@ const POLL_INTERVAL_MS = 100;
 /** What became of the backends that the pools had. */
 export interface Replacement {
   readonly closed: number;
-  /** A transaction or a pinned session has them. */
+  /** A transaction, a pinned session or a client that goes on writing has them. */
   readonly inUse: number;
   /** They are in no client's hands, but were still open after the timeout. */
   readonly kept: number;

@@ -108,7 +108,8 @@ export class ActivityService {
     const count = (key: keyof Replacement): number => results.reduce((sum, each) => sum + (each?.[key] ?? 0), 0);
     const message = [
       `Closed ${pluralize(count('closed'), 'pooled backend')}.`,
-      count('inUse') > 0 && `${count('inUse')} more will be closed when their transaction or pinned session ends.`,
+      count('inUse') > 0 &&
+        `${count('inUse')} more serve only their present client, and close after its transaction, pinned session or next ten seconds of writes.`,
       count('kept') > 0 &&
         `${count('kept')} stayed open for connected clients that can get no other, as after a new password or on a full server.`,
       ...missing.map(proxy => `Proxy ${proxy} did not answer.`),

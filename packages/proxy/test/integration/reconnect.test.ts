@@ -91,7 +91,7 @@ test('a transaction and a pinned session keep their backend, and no later client
   await writer.query(`BEGIN; ${WRITE}`);
   await locker.query('SELECT pg_advisory_lock(1)');
   const before = await listBackends('holder');
-  expect(await reconnect()).toContain('2 more will be closed when their transaction or pinned session ends.');
+  expect(await reconnect()).toContain('2 more serve only their present client');
   await writer.query('COMMIT');
   expect((await locker.query('SELECT pg_advisory_unlock(1) AS held')).rows).toEqual([{ held: true }]);
   await Promise.all([writer.end(), locker.end()]);

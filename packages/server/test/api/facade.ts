@@ -133,6 +133,7 @@ export class FakeClusterFacade implements ClusterFacade {
   }
 
   readonly activity: ClusterFacade['activity'] = {
+    reconnect: async () => ({ message: 'Closed 0 pooled backends.' }),
     list: async () => ({ total: 0, groups: [], sessions: [], missingMembers: [], missingProxies: [] }),
     stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
   };
