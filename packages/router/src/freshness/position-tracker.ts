@@ -94,7 +94,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
   /** Called when the primary's configuration has been read again. */
-  onNewConfiguration = (_: ConfiguredSettings): void => undefined;
+  onNewConfiguration: (settings: ConfiguredSettings) => void = () => undefined;
   /** The inputs of `chooseServer`, with the latest floor. */
   view: RouterView;
   /** Null while there is no primary. */

@@ -133,8 +133,8 @@ export class PoolUserRegistry {
 
   /** Gives the next logins to the database new backends, if one of their settings may name an object in it. */
   onSettingObjectsChanged(database: string): void {
-    for (const [key, user] of [...this.#bySignature.entries()])
-      if (user.database === database && user.profile.hasObjectSetting) this.#bySignature.delete(key);
+    const users = [...this.#bySignature.entries()].filter(([, user]) => user.database === database);
+    for (const [key, { profile }] of users) if (profile.hasObjectSetting) this.#bySignature.delete(key);
   }
 }
 

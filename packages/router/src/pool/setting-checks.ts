@@ -44,7 +44,7 @@ export function selectSettingsToCheck(settings: ReadonlyMap<string, string>): Cl
 const list = (names: readonly string[]): string => `'{${names}}'::pg_catalog.text[]`;
 const EQUALS = 'OPERATOR(pg_catalog.=)';
 
-/** A privilege counts only if it is granted, so that most logins have no facts, and share the backends of plain ones. */
+/** Only a granted privilege counts, so that most logins have no facts, and share the backends of plain ones. */
 const PRIVILEGES_SQL = `UNION ALL SELECT pg_catalog.concat_ws(' ', 'may set', h.oid, c.name)
   FROM (TABLE login UNION TABLE named) AS h, from_client AS c
   WHERE NOT h.rolsuper AND pg_catalog.has_parameter_privilege(h.oid, c.name, 'SET')`;

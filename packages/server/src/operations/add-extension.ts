@@ -45,7 +45,8 @@ export interface AddExtensionDeps {
 
 /**
  * Installs the extension on this machine if possible, checks that every member has it, preloads it if necessary,
- * creates it, and checks that it works. Throws `extension-missing`, `extension-failed`, and the errors of a rolling restart.
+ * creates it, and checks that it works. Throws `extension-missing`, `extension-failed`, and the errors of a rolling
+ * restart.
  */
 export async function addExtension(
   deps: AddExtensionDeps,
