@@ -19,7 +19,7 @@ export class CronJobs {
   readonly #task: PeriodicTask;
   /** Only a restart changes pg_cron's database, so each postmaster is asked once. */
   #postmaster: { readonly pid: number | null; readonly database: string | null; strays: StrayCronJobs } | null = null;
-  #acceptedWrites = false;
+  #last: { readonly pid: number | null; readonly acceptsWrites: boolean } | null = null;
 
   constructor(server: PostgresServer, now: () => number) {
     this.#server = server;
@@ -29,8 +29,9 @@ export class CronJobs {
   /** Resolves to undefined if the run was not due. No job is changed while the cluster is paused. */
   runIfDue({ members, paused }: ClusterState, acceptsWrites: boolean): Promise<null | undefined> {
     const server = this.#server;
-    if (acceptsWrites && !this.#acceptedWrites) this.#task.markDue();
-    this.#acceptedWrites = acceptsWrites;
+    // A start removes the links of the other ports, and a rolling restart promotes the server soon afterwards.
+    if (this.#last?.pid !== server.pid || this.#last.acceptsWrites !== acceptsWrites) this.#task.markDue();
+    this.#last = { pid: server.pid, acceptsWrites };
     return this.#task.runIfDue(async () => {
       const { pid } = server;
       if (this.#postmaster?.pid !== pid) {
