@@ -160,6 +160,31 @@ it.runIf(has('postgresql-15', 'pg_cron'))(
   },
 );
 
+it.runIf(has('postgresql-15', 'pg_cron'))(
+  'after an upgrade, the jobs for any port of this machine stay here',
+  async () => {
+    expectSuccess(await cluster.up('--postgres', '15', '--replicas', '0'));
+    expectSuccess(await add('pg_cron'));
+    const before = await connect();
+    await before.query(`INSERT INTO cron.job (schedule, command, nodename, nodeport, active)
+    SELECT '* * * * *', 'SELECT', unnest('{localhost,127.0.0.1,::1,/tmp,db.example}'::text[]), 1, false`);
+    await before.end();
+    expectSuccess(await cluster.command('down'));
+    const defaults = join(cluster.memberDirectory('n1'), 'data', 'understudy-defaults.conf');
+    writeFileSync(
+      defaults,
+      readFileSync(defaults, 'utf8').replace("cron.host = ''", 'cron.use_background_workers = on'),
+    );
+
+    expectSuccess(await cluster.up());
+    const client = await connect();
+    const listNames = async () => (await client.query("SELECT nodename FROM cron.job WHERE nodename <> ''")).rows;
+    await until('the addresses', async () => (await listNames()).length < 5);
+    expect(await listNames()).toEqual([{ nodename: 'db.example' }]);
+    await client.end();
+  },
+);
+
 it('G16: the socket admits roles without a password only while pg_cron is preloaded', async () => {
   expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
   const client = await connect();

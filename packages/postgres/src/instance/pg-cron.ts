@@ -71,7 +71,7 @@ const LEAVES_BACKGROUND_WORKERS_SQL = `(SELECT setting = 'on' AND pending_restar
  *
  * - `none`: only a user can have given a job another port, and means the local server with that port.
  * - `unnamed`: on a new primary, a job with the empty name may have the port of a former member.
- * - `local`: after `hasForcedCronWorkers`, so may a job with pg_cron's default name.
+ * - `local`: after `hasForcedCronWorkers`, so may any job for a member's machine.
  */
 export type StrayCronJobs = 'none' | 'unnamed' | 'local';
 
@@ -85,14 +85,12 @@ export async function redirectCronJobs(
   strays: StrayCronJobs,
   timeoutMs: number,
 ): Promise<void> {
-  const namesMember = members.map(
-    ({ host, port }) =>
-      `nodeport = ${port} AND (nodename IN ('', 'localhost', '127.0.0.1', '::1', ${pg.escapeLiteral(host)}) OR nodename LIKE '/%')`,
-  );
+  const isOnMachineOf = (host: string): string =>
+    `(nodename IN ('', 'localhost', '127.0.0.1', '::1', ${pg.escapeLiteral(host)}) OR nodename LIKE '/%')`;
+  const wereLocal = `${strays === 'local'} OR ${LEAVES_BACKGROUND_WORKERS_SQL}`;
   const isOwn = [
-    ...namesMember,
+    ...members.map(({ host, port }) => `${isOnMachineOf(host)} AND (nodeport = ${port} OR ${wereLocal})`),
     `nodename = '' AND ${strays !== 'none'}`,
-    `nodename = 'localhost' AND (${strays === 'local'} OR ${LEAVES_BACKGROUND_WORKERS_SQL})`,
   ].join(' OR ');
   const needsChange = `(nodename, nodeport) <> ('', ${primary.port}) AND (nodename = '' OR ${isOwn})`;
   await withConnection(primary, { timeoutMs }, async connection => {
