@@ -39,7 +39,7 @@ import { freeBuffer, nullIfThrows } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { parseRecord } from './records.ts';
-import { ArchiveError, type ArchiveStorage, nullIfDamaged } from './storage/storage.ts';
+import { ArchiveError, type ArchiveStorage, nullIfDamaged, OWNER_FILE } from './storage/storage.ts';
 import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
 
 /**
@@ -93,7 +93,6 @@ export interface BackupRecord {
  */
 const MAX_LISTING_ATTEMPTS = 10;
 
-const OWNER_FILE = 'archive.json';
 const POSITION_FILE = 'position.json';
 const VERIFICATION_FILE = 'proof.json';
 const DAMAGE_FILE = 'damage.json';
@@ -161,7 +160,7 @@ export class Archive {
   static async beginSystem(storage: ArchiveStorage, owner: ArchivedClusterIdentity, sinceMs: number): Promise<void> {
     const first = await Archive.#open(storage);
     const name = periodObjectName(sinceMs, owner.systemId);
-    if (first?.owner.id !== owner.id || (await storage.read(name)) !== null) return;
+    if (first?.owner.id !== owner.id || (await storage.read(name).catch(emptyIfDamaged)) !== null) return;
     if (first.owner.systemId !== owner.systemId)
       await storageOfSystem(storage, owner.systemId).create(OWNER_FILE, toJson(owner));
     await storage.create(name, toJson({ since: new Date(sinceMs).toISOString() }));
@@ -284,7 +283,7 @@ export class Archive {
 
   /** Returns a timeline's history file, or null if the file is missing or does not hold the expected history. */
   async readHistory(timeline: number, expected: TimelineHistory): Promise<Buffer | null> {
-    const content = await this.storage.read(historyObjectName(timeline));
+    const content = await this.storage.read(historyObjectName(timeline)).catch(emptyIfDamaged);
     return isDeepStrictEqual(parseHistory(content), expected) ? content : null;
   }
 
@@ -333,7 +332,7 @@ export class Archive {
     const records: BackupRecord[] = [];
     const unreadableIds: string[] = [];
     const readRecord = async (name: string): Promise<void> => {
-      const content = await this.storage.read(name);
+      const content = await this.storage.read(name).catch(emptyIfDamaged);
       // The backup has expired since it was listed.
       if (content === null) return;
       const record = parseBackupRecord(name, content);
@@ -412,14 +411,19 @@ export class Archive {
 
   async readTimelinesAndPosition(): Promise<ArchivedHistory> {
     const position = await this.readPosition();
-    const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
+    const read = async <T>(
+      prefix: string,
+      parse: (name: string, content: Buffer) => T,
+      onError?: typeof emptyIfDamaged,
+    ): Promise<readonly T[]> =>
       await Promise.all(
-        (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))),
+        (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name).catch(onError))),
       );
     const [files, inPlaceRestores] = await Promise.all([
       read(
         'history/',
         (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(content)] as const,
+        emptyIfDamaged,
       ),
       read('set-back/', (name, content) => parseRecord<InPlaceRestoreRecord>('restore', name, content)),
     ]);
@@ -471,6 +475,12 @@ function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
     'archive-unreachable',
     `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: restart the cluster with \`--backups-to none\`, and then once more with this location`,
   );
+}
+
+/** A rejection handler with which an object that cannot be decrypted is treated like one that cannot be parsed. */
+function emptyIfDamaged(error: unknown): Buffer {
+  if (error instanceof ArchiveError && error.code === 'archive-damaged') return Buffer.alloc(0);
+  throw error;
 }
 
 const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';

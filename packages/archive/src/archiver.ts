@@ -34,6 +34,8 @@ import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
 const SLOTS_INTERVAL_MS = 10_000;
+/** How often the key file is checked for a new key. */
+const KEYS_INTERVAL_MS = 5000;
 /**
  * How often the archive's position is saved while no new WAL arrives. Each save advances the time up to which the
  * archive is known to be complete.
@@ -124,7 +126,7 @@ export class Archiver {
 
   /** Runs until `stop` is called. */
   async run(): Promise<void> {
-    this.#running = Promise.all([this.#archiveLoop(), this.#advanceSlotsLoop()]);
+    this.#running = Promise.all([this.#archiveLoop(), this.#advanceSlotsLoop(), this.#addKeysLoop()]);
     const heartbeat = setInterval(() => this.#reportWhileWaiting(), HEARTBEAT_INTERVAL_MS);
     await this.#running.finally(() => clearInterval(heartbeat));
   }
@@ -310,6 +312,16 @@ export class Archiver {
       if (this.#stopController.signal.aborted) return;
       if (this.#localPrimary === null) await this.#refreshFromArchive();
       if (this.#position !== null) await this.#advanceSlots(this.#position);
+    }
+  }
+
+  /** Follows changes of the key file while this archiver writes the archive. After a failure, the next round retries. */
+  async #addKeysLoop(): Promise<void> {
+    const { signal } = this.#stopController;
+    while (this.#storage.addKeysToRecords && !signal.aborted) {
+      if (this.#localPrimary && this.#position && !this.#failure)
+        await this.#storage.addKeysToRecords(signal).catch(() => undefined);
+      await sleep(KEYS_INTERVAL_MS, signal);
     }
   }
 

@@ -97,7 +97,7 @@ async function findBackupDamage(archive: Archive, record: BackupRecord, signal?:
     return null;
   } catch (error) {
     signal?.throwIfAborted();
-    if (error instanceof ArchiveError && error.code === 'archive-unreachable') throw error;
+    if (error instanceof ArchiveError && ['archive-unreachable', 'archive-key'].includes(error.code)) throw error;
     const hasExpired = !(await archive.listBackups()).some(({ id }) => id === record.id);
     return hasExpired ? null : `the base backup ${record.id} is damaged: ${formatErrorWithDetail(error as Error)}`;
   }

@@ -8,6 +8,6 @@ export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-re
 export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 export { queryRestoredData, type RestorePurpose, TURNED_OFF_NOTES } from './restored-data.ts';
 export { assertIsArchiveWriter, claimArchive } from './same-history.ts';
-export { openArchiveStorage } from './storage/open.ts';
+export { openArchiveStorage, probeArchiveStorage } from './storage/open.ts';
 export { ArchiveError } from './storage/storage.ts';
 export { findTableDropsNewestFirst } from './wal-scan.ts';

@@ -20,7 +20,7 @@ function main(): void {
       case 'begin':
         servers = command.servers;
         confineRootFileAccess()
-          .then(() => openArchiveStorage(command.options.location, { onHungCall: killSelf }))
+          .then(() => openArchiveStorage(command.options.location, command.options.keyFile, { onHungCall: killSelf }))
           .then(storage => {
             archiver = new Archiver(command.options, storage, servers, send);
             return archiver.run();

@@ -22,6 +22,8 @@ export interface ClusterServerAddress {
 export interface ArchiverOptions {
   /** A directory, or `s3://bucket/prefix`. */
   readonly location: string;
+  /** The path of the age identity file, or null if the archive is not encrypted. */
+  readonly keyFile: string | null;
   /** Distinguishes this cluster from copies of it, which have the same system identifier. */
   readonly archiveId: string;
   /** True if nothing has been archived to this location yet, so the archive may be created. */

@@ -16,7 +16,7 @@ describe('an archive that is written to while it is read', () => {
 
   beforeAll(async () => {
     directory = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
-    archive = await Archive.openOrCreate(await openArchiveStorage(directory), OWNER, true);
+    archive = await Archive.openOrCreate(await openArchiveStorage(directory, null), OWNER, true);
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
@@ -63,7 +63,7 @@ it.each<[string, (archive: Archive) => Promise<unknown>]>([
   const parent = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
   onTestFinished(() => rmSync(parent, { recursive: true, force: true }));
   const [path, elsewhere] = [join(parent, 'archive'), join(parent, 'elsewhere')];
-  const archive = await Archive.openOrCreate(await openArchiveStorage(path), OWNER, true);
+  const archive = await Archive.openOrCreate(await openArchiveStorage(path, null), OWNER, true);
   renameSync(path, elsewhere);
   await expect(use(archive)).rejects.toMatchObject({ code: 'archive-unreachable' });
   expect(existsSync(path)).toBe(false);

@@ -17,7 +17,7 @@ async function createArchiveWithBackup(): Promise<Archive> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-scheduler-'));
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }));
   const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1024 * 1024 } as const;
-  const archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
+  const archive = await Archive.openOrCreate(await openArchiveStorage(directory, null), owner, true);
   const backup = { id: 'b', timeline: 1, startLsn: '0/1000000', endLsn: '0/2000000', endedAtMs: Date.now() };
   vi.spyOn(archive, 'readBackupInventory').mockResolvedValue({
     records: [backup as BackupRecord],

@@ -9,7 +9,7 @@ export function testStorageContract(getAddress: () => string): void {
   let storage: ArchiveStorage;
 
   beforeAll(async () => {
-    storage = await openArchiveStorage(getAddress());
+    storage = await openArchiveStorage(getAddress(), null);
   });
 
   it('is empty at first', async () => {

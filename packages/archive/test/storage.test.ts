@@ -26,7 +26,7 @@ describe('a directory', () => {
   testStorageContract(() => join(directory, 'archive'));
 
   it('lets only one of many concurrent writers create a name', async () => {
-    const storage = await openArchiveStorage(join(directory, 'race'));
+    const storage = await openArchiveStorage(join(directory, 'race'), null);
     const contents = Array.from({ length: 20 }, (_, i) => Buffer.from(`writer ${i}`));
     const won = await Promise.all(contents.map(content => storage.create('wal/x', content)));
     expect(won.filter(Boolean)).toHaveLength(1);
@@ -36,16 +36,19 @@ describe('a directory', () => {
 
   it("ignores itself in git, unless it holds the user's files", async () => {
     const [own, shared] = [join(directory, 'shared/own'), join(directory, 'shared')];
-    for (const root of [own, shared]) await (await openArchiveStorage(root)).create('archive.json', Buffer.from('{}'));
+    for (const root of [own, shared])
+      await (await openArchiveStorage(root, null)).create('archive.json', Buffer.from('{}'));
     expect([own, shared].map(root => existsSync(join(root, '.gitignore')))).toEqual([true, false]);
-    expect(await (await openArchiveStorage(own)).list('')).toEqual(['archive.json']);
+    expect(await (await openArchiveStorage(own, null)).list('')).toEqual(['archive.json']);
   });
 
   it('is reported as unreachable if its path is not a directory', async () => {
     const file = join(directory, 'file');
     writeFileSync(file, '');
     chmodSync(file, 0o600);
-    await expect((await openArchiveStorage(join(file, 'below'))).create('a', Buffer.from('a'))).rejects.toMatchObject({
+    await expect(
+      (await openArchiveStorage(join(file, 'below'), null)).create('a', Buffer.from('a')),
+    ).rejects.toMatchObject({
       code: 'archive-unreachable',
     });
   });
@@ -63,7 +66,7 @@ describe('a bucket', () => {
     );
     onTestFinished(() => server.close().closeAllConnections());
     const address = `s3://b/p?endpoint=http://127.0.0.1:${(server.address() as AddressInfo).port}&path-style=true`;
-    expect(String(await (await openArchiveStorage(address, { stallTimeoutMs: 700 })).read('a'))).toBe('whole');
+    expect(String(await (await openArchiveStorage(address, null, { stallTimeoutMs: 700 })).read('a'))).toBe('whole');
   });
 
   it('receives the encryption headers', async () => {
@@ -78,8 +81,8 @@ describe('a bucket', () => {
     );
     const { port } = server.address() as AddressInfo;
     const base = `s3://b/p?endpoint=http://127.0.0.1:${port}&path-style=true`;
-    await (await openArchiveStorage(`${base}&sse=aws:kms&kms-key=mine`)).replace('a', Buffer.from('a'));
-    await (await openArchiveStorage(`${base}&key-file=${key}`)).replace('a', Buffer.from('a'));
+    await (await openArchiveStorage(`${base}&sse=aws:kms&kms-key=mine`, null)).replace('a', Buffer.from('a'));
+    await (await openArchiveStorage(`${base}&key-file=${key}`, null)).replace('a', Buffer.from('a'));
     server.close();
     expect(asked).toMatchObject([
       { 'x-amz-server-side-encryption': 'aws:kms', 'x-amz-server-side-encryption-aws-kms-key-id': 'mine' },

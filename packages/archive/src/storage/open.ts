@@ -1,15 +1,40 @@
 // Chooses the storage implementation for an archive's address.
 
+import { randomBytes } from 'node:crypto';
 import { DirectoryStorage } from './directory.ts';
-import type { ArchiveStorage, StorageOptions } from './storage.ts';
+import { EncryptedStorage, refuseEncryptedObjects } from './encrypted.ts';
+import { type ArchiveStorage, OWNER_FILE, type StorageOptions } from './storage.ts';
+
+export interface OpenOptions extends StorageOptions {
+  /** Lets a process that has a key read an archive that is not encrypted. It still cannot write to that archive. */
+  readonly readsPlainArchive?: boolean;
+}
 
 /**
- * Opens the storage at a directory path or at `s3://bucket/prefix`. Throws `archive-unreachable` if the address is
- * invalid.
+ * Opens the storage at a directory path or at `s3://bucket/prefix`. `keyFile` is the path of an age identity file, or
+ * null for an archive that is not encrypted. Throws `archive-unreachable` if the address is invalid.
  */
-export async function openArchiveStorage(address: string, options: StorageOptions = {}): Promise<ArchiveStorage> {
-  if (!address.startsWith('s3://')) return new DirectoryStorage(address, options);
+export async function openArchiveStorage(
+  address: string,
+  keyFile: string | null,
+  { readsPlainArchive = false, ...options }: OpenOptions = {},
+): Promise<ArchiveStorage> {
   // The AWS SDK is large, so it is loaded only when needed.
-  const { S3Storage } = await import('./s3.ts');
-  return new S3Storage(address, options);
+  const storage = address.startsWith('s3://')
+    ? new (await import('./s3.ts')).S3Storage(address, options)
+    : new DirectoryStorage(address, options);
+  return keyFile === null ? refuseEncryptedObjects(storage) : new EncryptedStorage(storage, keyFile, readsPlainArchive);
+}
+
+/**
+ * Checks that the key file fits the archive, if one exists yet, and writes and removes an object of random bytes.
+ * Returns the storage's name for messages. Throws `ArchiveError`.
+ */
+export async function probeArchiveStorage(address: string, keyFile: string | null): Promise<string> {
+  await (await openArchiveStorage(address, keyFile)).read(OWNER_FILE);
+  const storage = await openArchiveStorage(address, null);
+  const name = `check/${randomBytes(8).toString('hex')}`;
+  await storage.create(name, randomBytes(1024));
+  await storage.remove(name);
+  return storage.displayName;
 }

@@ -11,7 +11,7 @@ export interface ArchiveStorage {
   readonly flushIntervalMs: number;
   /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
   list(prefix: string): Promise<readonly string[]>;
-  /** Returns null if the object does not exist. */
+  /** Returns null if the object does not exist. With encryption, can throw `archive-damaged`. */
   read(name: string): Promise<Buffer | null>;
   /**
    * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
@@ -23,7 +23,15 @@ export interface ArchiveStorage {
   replace(name: string, content: Buffer): Promise<void>;
   /** Does nothing if the object does not exist. */
   remove(name: string): Promise<void>;
+  /**
+   * Encrypts the small, long-lived objects again if a key has been added, so that the previous key is needed only until
+   * its WAL and base backups have expired. Only the archive's writer may call this. Absent without encryption.
+   */
+  addKeysToRecords?(signal: AbortSignal): Promise<void>;
 }
+
+/** The first object of an archive. */
+export const OWNER_FILE = 'archive.json';
 
 export interface StorageOptions {
   /** How long a call may go without progress. The default depends on the kind of storage. */
@@ -41,6 +49,8 @@ export function* sliceContent(content: Buffer, sliceBytes: number): Generator<Bu
 export type ArchiveErrorCode =
   /** The storage is unreachable or denies access. */
   | 'archive-unreachable'
+  /** The key is missing or unusable, or does not fit. That says nothing about the state of the objects. */
+  | 'archive-key'
   /** The storage is out of space. */
   | 'archive-full'
   /** An object differs from what was written, or an object with the same name but different content already exists. */

@@ -173,7 +173,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     await n1.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1'] }, 60_000);
     for (const { server } of [n1, n2]) await server.ensureSlot(ARCHIVE_SLOT, 5000);
     store = await startS3TestServer(join(sandbox.directory, 'buckets'));
-    storage = new FaultyStorage(await openArchiveStorage(store.address('shop')));
+    storage = new FaultyStorage(await openArchiveStorage(store.address('shop'), null));
     prover = {
       directory: join(sandbox.directory, 'proof'),
       provider: { kind: 'embedded' },
@@ -374,7 +374,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     // Settings that a DBA might make before maintenance must not prevent a copy.
     await sql(n1, 'ALTER SYSTEM SET default_transaction_read_only = on');
     await sql(n1, 'ALTER SYSTEM SET log_min_messages = panic');
-    const singleStorage = await openArchiveStorage(join(sandbox.directory, 'backup'));
+    const singleStorage = await openArchiveStorage(join(sandbox.directory, 'backup'), null);
     await createSingleBackup(singleStorage, 'shop', { id: 'n1', endpoint }, () => undefined);
     const single = (await Archive.openIfExists(singleStorage))!;
     expect(await checkArchive(single)).toMatchObject({ backups: 1, problems: [] });
@@ -391,7 +391,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
   });
 
   test('finds a missing or damaged object in a single backup, without a restore', async () => {
-    const single = await openArchiveStorage(join(sandbox.directory, 'backup'));
+    const single = await openArchiveStorage(join(sandbox.directory, 'backup'), null);
     const archive = (await Archive.openIfExists(single))!;
     expect((await checkArchive(archive)).problems).toEqual([]);
     const { plan } = (await archive.planRecovery({ kind: 'newest' })) as Extract<RecoveryPlanResult, { ok: true }>;
@@ -489,7 +489,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
 
   test('archives WAL again that was written to the mount point while the disk was unmounted', async () => {
     const { disk } = storage;
-    storage.disk = await openArchiveStorage(store.address('mount-point'));
+    storage.disk = await openArchiveStorage(store.address('mount-point'), null);
     await sql(n1, 'SELECT pg_switch_wal()');
     await sql(n1, 'CREATE TABLE while_unmounted ()');
     await until('the missing archive is reported', async () => status?.why?.includes('Is its disk mounted?'));
@@ -541,7 +541,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
 
   test('is not recreated automatically when it is missing, because its disk may be unmounted', async () => {
     const { owner } = (await Archive.openIfExists(storage))!;
-    const empty = await openArchiveStorage(store.address('not-mounted'));
+    const empty = await openArchiveStorage(store.address('not-mounted'), null);
     await expect(Archive.openOrCreate(empty, owner, false)).rejects.toMatchObject({ code: 'archive-unreachable' });
     expect(await Archive.openOrCreate(empty, owner, true)).toMatchObject({ owner });
   });

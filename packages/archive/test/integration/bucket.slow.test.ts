@@ -15,7 +15,8 @@ import { testDamagedArchives } from './damage-cases.ts';
 describe.runIf(has('micromamba'))('a bucket', () => {
   let sandbox: Sandbox;
   let store: S3TestServer;
-  const open = (prefix: string, stallTimeoutMs = 1000) => openArchiveStorage(store.address(prefix), { stallTimeoutMs });
+  const open = (prefix: string, stallTimeoutMs = 1000) =>
+    openArchiveStorage(store.address(prefix), null, { stallTimeoutMs });
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
@@ -33,7 +34,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
   describe('without faults', () => testStorageContract(() => store.address('some/where')));
 
   test('is named in the error if it does not exist', async () => {
-    const storage = await openArchiveStorage(store.address('x').replace(store.bucket, 'nobodys'));
+    const storage = await openArchiveStorage(store.address('x').replace(store.bucket, 'nobodys'), null);
     await expect(storage.read('a')).rejects.toMatchObject({
       code: 'archive-unreachable',
       message: expect.stringContaining('s3://nobodys/x/a: NoSuchBucket'),

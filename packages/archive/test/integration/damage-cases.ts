@@ -50,7 +50,7 @@ export function testDamagedArchives(
   const objects: Record<string, string> = { history: 'history/' };
   const select = <T>(cases: readonly T[]): readonly T[] => (scope === 'all' ? cases : cases.slice(0, 1));
   const open = async (): Promise<ArchiveStorage> =>
-    Object.assign(await openArchiveStorage(addressOf(randomUUID(), sandbox)), { flushIntervalMs: 100 });
+    Object.assign(await openArchiveStorage(addressOf(randomUUID(), sandbox), null), { flushIntervalMs: 100 });
 
   async function insertInNewSegment(): Promise<string> {
     await sql(primary, 'INSERT INTO t DEFAULT VALUES');

@@ -39,7 +39,7 @@ describe.runIf(has('micromamba'))('a bucket, and a server that was copied before
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
     store = await startS3TestServer(join(sandbox.directory, 'buckets'));
-    storage = await openArchiveStorage(store.address('shop'));
+    storage = await openArchiveStorage(store.address('shop'), null);
     [original, copy] = [await sandbox.member('n1'), await sandbox.member('copy')];
     await startPrimary(original);
     await sql(original, 'CREATE TABLE t (who text)');

@@ -31,7 +31,7 @@ test.runIf(has('libfaketime')).each([365, -365])(
     Object.assign(primary.spec, { provider: { ...provider, postgres: wrapper } });
     await startPrimary(primary);
     await sql(primary, 'CREATE TABLE t (at timestamptz)');
-    const storage = await openArchiveStorage(join(sandbox.directory, 'archive'));
+    const storage = await openArchiveStorage(join(sandbox.directory, 'archive'), null);
     const archiver = new TestArchiver(sandbox, storage, primary);
     onTestFinished(() => archiver.stop());
     /** Commits a row, and returns a time before any later commit. */

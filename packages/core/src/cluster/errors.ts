@@ -467,6 +467,12 @@ export const ERROR_CATALOG = {
       'Use the location that the cluster has as `backups.to` (`understudy status` shows it), and make sure that this machine can read it.',
     exit: 'error',
   },
+  'archive-key': {
+    message: 'The archive {path} cannot be used: {why}.',
+    action:
+      'An encrypted archive needs its key in the file that `backups.keyFile`, --backups-key-file or UNDERSTUDY_BACKUPS_KEY_FILE names, readable by the user who runs Understudy. Nothing was changed.',
+    exit: 'error',
+  },
   'no-archive': {
     message: 'The cluster in {path} has no WAL archive, so point-in-time recovery is not possible.',
     action: 'To start an archive, run `understudy down`, then `understudy up --backups-to DIR`.',

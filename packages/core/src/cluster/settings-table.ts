@@ -337,6 +337,13 @@ export const SETTINGS_TABLE = {
     description:
       'Location of the archive with all WAL and base backups, for point-in-time recovery: a directory, preferably on another disk, or s3://bucket/prefix.',
   },
+  'backups.keyFile': {
+    type: 'keyFile',
+    default: null,
+    scope: 'memberStart',
+    description:
+      'File with keys from `age-keygen`, with which backups are encrypted and read; `none` for no encryption. null: the file that the cluster has used so far.',
+  },
   'backups.every': {
     type: 'interval',
     default: '1d',

@@ -246,6 +246,8 @@ export interface ArchiveSpec {
   readonly id: string;
   /** A directory or `s3://bucket/prefix`, or null if archiving is turned off. */
   readonly to: string | null;
+  /** The path of the key file, for processes whose settings name none. Absent if backups are not encrypted. */
+  readonly keyFile?: string | undefined;
   /** Set once anything has been archived. From then on, finding nothing at `to` means that the archive was lost. */
   readonly begun?: true | undefined;
   /** When a major upgrade or its rollback last changed the cluster's system identifier. */

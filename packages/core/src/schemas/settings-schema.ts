@@ -164,6 +164,8 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   weight: z.coerce.number('must be a number').min(0, 'must not be negative').max(1000, 'must be at most 1000'),
   absolutePath: z.string('must be a directory').startsWith('/', 'must be an absolute path'),
   archive: text('a directory or s3://bucket/prefix'),
+  // A setting's value appears in reports and in the store.
+  keyFile: text('a path').refine(path => !/AGE-SECRET-KEY-/i.test(path), 'must be the path of a file, not the key'),
   interval: duration('10min'),
   longInterval: duration('1h'),
   size: byteSize,

@@ -257,6 +257,7 @@ const schema = z.looseObject({
     .looseObject({
       id: z.string().min(1),
       to: z.string().min(1).nullable(),
+      keyFile: z.string().min(1).optional(),
       begun: z.literal(true).optional(),
       systemSinceMs: z.number().optional(),
     })

@@ -312,7 +312,7 @@ export class OperationRunner implements ClusterFacade {
     if (request.kind === 'upgrade' || request.kind === 'restart') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
     if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
     const plan = await context.checkWithCurrentReports(request);
-    await requireNoArchivedLoss(context, request);
+    await requireNoArchivedLoss(context, request, this.#deps.settings);
     if (request.kind === 'rollback-upgrade') await requirePossibleRollback(context);
     return plan;
   }

@@ -4,7 +4,7 @@
 import { randomUUID } from 'node:crypto';
 import { join, resolve } from 'node:path';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '@understudy/archive';
-import { Archive, openArchiveStorage } from '@understudy/archive';
+import { Archive, ArchiveError, openArchiveStorage } from '@understudy/archive';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
@@ -22,22 +22,44 @@ import type { PostgresProvider } from '@understudy/postgres/install';
 import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 
-/** The value of `backups.to` that disables the archive. */
-const ARCHIVE_DISABLED = 'none';
+/** The value of `backups.to` that disables the archive, and of `backups.keyFile` that disables encryption. */
+const DISABLED = 'none';
 /** Stalled storage must not hold up the start of the cluster. */
 const OWNER_CHECK_STALL_TIMEOUT_MS = 2000;
 
 /**
  * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
- * unchanged, so that archiving continues when a later `understudy up` does not repeat the `backups.to` setting.
+ * unchanged, so that archiving continues when a later `understudy up` does not repeat the `backups.to` setting. The key
+ * file is kept in the same way, also for a new location.
  */
-export function resolveArchiveSpec(
-  stored: ArchiveSpec | undefined,
-  { backups: { to } }: Settings,
-): ArchiveSpec | undefined {
-  if (to === null) return stored;
-  const location = to === ARCHIVE_DISABLED ? null : to.startsWith('s3://') ? to : resolve(to);
-  return stored?.to === location ? stored : { id: stored?.id ?? randomUUID(), to: location };
+export function resolveArchiveSpec(stored: ArchiveSpec | undefined, settings: Settings): ArchiveSpec | undefined {
+  const to = resolveLocation(stored, settings);
+  const keyFile = resolveKeyFile(stored, settings.backups.keyFile) ?? undefined;
+  if (stored === undefined && settings.backups.to === null && keyFile === undefined) return undefined;
+  if (stored?.to !== to) return { id: stored?.id ?? randomUUID(), to, ...(keyFile && { keyFile }) };
+  return stored.keyFile === keyFile ? stored : { ...stored, keyFile };
+}
+
+function resolveLocation(stored: ArchiveSpec | undefined, { backups: { to } }: Settings): string | null {
+  if (to === null) return stored?.to ?? null;
+  return to === DISABLED ? null : to.startsWith('s3://') ? to : resolve(to);
+}
+
+/** Returns the path of the key file that is `named` by `backups.keyFile`, or else the cluster's. Null means none. */
+export function resolveKeyFile(stored: ArchiveSpec | undefined, named: string | null): string | null {
+  if (named === null) return stored?.keyFile ?? null;
+  return named === DISABLED ? null : resolve(named);
+}
+
+/**
+ * Returns this machine's key file for the archive that the cluster has now. While the members' files are changed one
+ * after another to name a new, encrypted archive, their key is not meant for the present one.
+ */
+export function findClusterKeyFile(stored: ArchiveSpec | undefined, settings: Settings): string | null {
+  const isMoving = resolveLocation(stored, settings) !== (stored?.to ?? null);
+  const own = resolveKeyFile(stored, settings.backups.keyFile);
+  if (!isMoving) return own;
+  return stored?.keyFile === undefined ? null : (own ?? stored.keyFile);
 }
 
 /**
@@ -52,16 +74,20 @@ export async function markArchiveNonEmpty(store: Store, { to }: ArchiveStatus): 
 }
 
 /**
- * Throws `archive-foreign` if the archive belongs to another cluster. If the storage is unreachable, the check passes,
- * and the archiver reports the problem later.
+ * Throws `archive-foreign` if the archive belongs to another cluster, and `archive-key` if the key file cannot be used
+ * for it. If the storage is unreachable, the check passes, and the archiver reports the problem later.
  */
 export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
-  const existingArchive = await openArchiveStorage(archive.to, { stallTimeoutMs: OWNER_CHECK_STALL_TIMEOUT_MS })
+  const { to: path, keyFile = null } = archive;
+  const existingArchive = await openArchiveStorage(path, keyFile, { stallTimeoutMs: OWNER_CHECK_STALL_TIMEOUT_MS })
     .then(storage => Archive.openIfExists(storage))
-    .catch(() => null);
+    .catch((error: unknown) => {
+      if (!(error instanceof ArchiveError && error.code === 'archive-key')) return null;
+      throw new UnderstudyError('archive-key', { path, why: error.message }, { cause: error });
+    });
   if (existingArchive && existingArchive.owner.id !== archive.id)
-    throw new UnderstudyError('archive-foreign', { path: archive.to, owner: existingArchive.owner.cluster });
+    throw new UnderstudyError('archive-foreign', { path, owner: existingArchive.owner.cluster });
 }
 
 /**
@@ -70,13 +96,15 @@ export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec |
  */
 export function buildArchiverOptions(
   { archive, name }: ClusterState,
-  { backups, postgres }: Settings,
+  settings: Settings,
   { secrets, provider, paths, tls, sequenceFile }: ArchiverResources,
 ): ArchiverOptions | null {
   if (!archive?.to) return null;
+  const { backups, postgres } = settings;
   const { token: _, ...credentials } = secrets;
   return {
     location: archive.to,
+    keyFile: findClusterKeyFile(archive, settings),
     archiveId: archive.id,
     isNewArchive: archive.begun !== true,
     sequenceFile,

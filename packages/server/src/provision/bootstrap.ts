@@ -23,7 +23,7 @@ import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
+import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec, resolveKeyFile } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { findResumableCopy } from './import-cleanup.ts';
 import { importIntoMember } from './import-member.ts';
@@ -117,9 +117,10 @@ async function restoreData(
   signal: AbortSignal,
 ): Promise<string> {
   await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings));
+  const keyFile = resolveKeyFile(undefined, config.settings.backups.keyFile);
   const origin = isConnectionUrl(from)
     ? null
-    : await resolveDataOrigin({ kind: 'archive', from, target: at, backupId: backup });
+    : await resolveDataOrigin({ kind: 'archive', from, keyFile, target: at, backupId: backup });
   const { dataDirectory } = memberPaths(agent.directory);
   if ((await isAccessible(dataDirectory)) && !(await isAccessible(paths.copyMarker)))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });

@@ -51,6 +51,8 @@ export type DataOrigin =
   | {
       readonly kind: 'archive';
       readonly from: string;
+      /** The path of the key file, or null. It is used only if the archive is encrypted. */
+      readonly keyFile: string | null;
       readonly target: RecoveryTarget;
       /** The base backup to start from. The default is the newest one that works. */
       readonly backupId?: string | undefined;
@@ -89,7 +91,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
     const atMs = target.kind === 'time' ? target.atMs : undefined;
-    const storage = await openArchiveStorage(from);
+    const storage = await openArchiveStorage(from, origin.keyFile, { readsPlainArchive: true });
     const archive = await Archive.openIfExists(storage, atMs);
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
@@ -231,8 +233,10 @@ export async function translateArchiveErrors<T>(path: string, work: () => Promis
       );
     if (error instanceof ArchiveError && error.code === 'archive-diverged')
       throw new UnderstudyError('archive-refused', { path, why: error.message }, { cause: error });
-    if (error instanceof ArchiveError)
-      throw new UnderstudyError('archive-unusable', { path, why: error.message }, { cause: error });
+    if (error instanceof ArchiveError) {
+      const code = error.code === 'archive-key' ? error.code : 'archive-unusable';
+      throw new UnderstudyError(code, { path, why: error.message }, { cause: error });
+    }
     throw error instanceof PostgresError ? toBackupError(error, path) : error;
   }
 }

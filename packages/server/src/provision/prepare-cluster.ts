@@ -388,7 +388,7 @@ async function applySettingsToState(
   const standby = resolveStandbySpec(state, settings, sources.get('standby.of'), path);
   const durability = configureDurability(state, settings, sources.keys());
   const archive = resolveArchiveSpec(state.archive, settings);
-  if (archive?.to !== state.archive?.to) await assertArchiveNotOwnedByOtherCluster(archive);
+  if (archive !== state.archive) await assertArchiveNotOwnedByOtherCluster(archive);
   const next = {
     ...withMemberPorts(state, ports),
     durability,

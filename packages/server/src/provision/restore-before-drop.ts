@@ -62,7 +62,7 @@ export async function stageRestoreBeforeDrop(
   const rejectedDropTimes: string[] = [];
   for await (const relationDrop of findTableDropsNewestFirst(archive, await archive.readListing())) {
     if (rejectedDropTimes.length === MAX_CANDIDATES) break;
-    const plan = await planRestore(basePlan.paths, { kind: 'lsn', lsn: relationDrop.lsn }, backupId);
+    const plan = await planRestore(basePlan.paths, basePlan.keyFile, { kind: 'lsn', lsn: relationDrop.lsn }, backupId);
     const staged = await stageRestore(plan, options);
     const found = await findDroppedTable(staged.spec, relationDrop, table);
     if (found !== null && !(await tableStillExists(plan, staged.spec, found))) {

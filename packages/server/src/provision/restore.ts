@@ -36,6 +36,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import { beginDataSwap, commitDataSwap, finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
+import { resolveKeyFile } from './archive-config.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
 import {
   describeRecoveryTarget,
@@ -55,6 +56,8 @@ const TIMELINE_GAP = 10;
 export interface RestorePlan {
   readonly paths: ClusterPaths;
   readonly state: ClusterState;
+  /** The path of the archive's key file, or null. */
+  readonly keyFile: string | null;
   readonly origin: Extract<ResolvedDataOrigin, { kind: 'archive' }>;
 }
 
@@ -68,30 +71,31 @@ export interface StagedRestore {
 }
 
 /**
- * Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable`,
- * `archive-refused` or `moment-unreachable`.
+ * Plans the recovery to the target without changing anything. `namedKeyFile` is the value of `backups.keyFile`. Throws
+ * `no-cluster`, `no-archive`, `archive-unusable`, `archive-key`, `archive-refused` or `moment-unreachable`.
  */
 export async function planRestore(
   paths: ClusterPaths,
+  namedKeyFile: string | null,
   target: RecoveryTarget,
   backupId?: string,
 ): Promise<RestorePlan> {
-  const { state, from } = await useClusterArchive(paths, async archive => {
+  const { state, from, keyFile } = await useClusterArchive(paths, namedKeyFile, async archive => {
     // On several machines, the archive is written by whichever machine has the primary.
     if (!isMemberOfMultiMachineCluster(paths))
       await assertIsArchiveWriter(archive, await archive.readPosition(), paths.archiveSequence);
   });
   const purpose = { kind: 'in-place', originalDirectory: primaryDataDirectory(paths, state) } as const;
-  const origin = await resolveDataOrigin({ kind: 'archive', from, target, backupId, purpose });
-  return { paths, state, origin: origin as RestorePlan['origin'] };
+  const origin = await resolveDataOrigin({ kind: 'archive', from, keyFile, target, backupId, purpose });
+  return { paths, state, keyFile, origin: origin as RestorePlan['origin'] };
 }
 
 /**
  * Lets a cluster whose directory was moved continue its archive. Throws `no-cluster`, `no-archive`, `archive-unusable`
  * or `archive-refused`.
  */
-export async function claimClusterArchive(paths: ClusterPaths): Promise<void> {
-  await useClusterArchive(paths, archive => claimArchive(archive, paths.archiveSequence));
+export async function claimClusterArchive(paths: ClusterPaths, namedKeyFile: string | null): Promise<void> {
+  await useClusterArchive(paths, namedKeyFile, archive => claimArchive(archive, paths.archiveSequence));
 }
 
 /** Returns true if `understudy member` runs in this directory, which then has only a copy of the cluster state. */
@@ -102,20 +106,22 @@ export function isMemberOfMultiMachineCluster(paths: ClusterPaths): boolean {
 /** Calls `use` with the cluster's archive, if it exists. Returns the cluster's state and the archive's location. */
 async function useClusterArchive(
   paths: ClusterPaths,
+  namedKeyFile: string | null,
   use: (archive: Archive) => Promise<void>,
-): Promise<{ state: ClusterState; from: string }> {
+): Promise<{ state: ClusterState; from: string; keyFile: string | null }> {
   const state = existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths);
   if (!existsSync(paths.marker) || state === null) throw new UnderstudyError('no-cluster', { path: paths.root });
   const from = state.archive?.to;
   if (!from) throw new UnderstudyError('no-archive', { path: paths.root });
+  const keyFile = resolveKeyFile(state.archive, namedKeyFile);
   await translateArchiveErrors(from, async () => {
-    const archive = await Archive.openIfExists(await openArchiveStorage(from));
+    const archive = await Archive.openIfExists(await openArchiveStorage(from, keyFile));
     if (archive === null) return;
     if (archive.owner.id !== state.archive?.id)
       throw new UnderstudyError('archive-foreign', { path: from, owner: archive.owner.cluster });
     await use(archive);
   });
-  return { state, from };
+  return { state, from, keyFile };
 }
 
 /**
@@ -123,9 +129,15 @@ async function useClusterArchive(
  * planning fails, for example because the cluster is stopped, plans the recovery to the end of the archive instead.
  * Throws like `planRestore`.
  */
-export async function planRestoreToLatest(paths: ClusterPaths, backupId?: string): Promise<RestorePlan> {
+export async function planRestoreToLatest(
+  paths: ClusterPaths,
+  namedKeyFile: string | null,
+  backupId?: string,
+): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
-  return await planRestore(paths, now, backupId).catch(() => planRestore(paths, { kind: 'newest' }, backupId));
+  return await planRestore(paths, namedKeyFile, now, backupId).catch(() =>
+    planRestore(paths, namedKeyFile, { kind: 'newest' }, backupId),
+  );
 }
 
 export interface StageRestoreOptions {

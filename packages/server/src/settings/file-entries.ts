@@ -4,7 +4,7 @@ import { dirname, resolve } from 'node:path';
 import { getSetting, SETTING_KEYS, SETTINGS, type SettingKey, withSettings } from '@understudy/core/cluster';
 import type { ConfigFile } from './file.ts';
 
-const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive']);
+const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive', 'keyFile']);
 
 /** Lists the settings that a file's content has. */
 export function listFileEntries(content: object): (readonly [string, unknown])[] {
@@ -23,5 +23,6 @@ export function resolveFilePaths({ path, content }: ConfigFile, cwd: string): Re
 function isPath(key: string, value: unknown): value is string {
   if (typeof value !== 'string' || value === '') return false;
   const { type } = SETTINGS[key as SettingKey];
+  if (type === 'keyFile' && value === 'none') return false;
   return PATH_TYPES.has(type) && !(type === 'archive' && /^none$|^\w+:\/\//.test(value));
 }

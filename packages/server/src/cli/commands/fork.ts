@@ -13,6 +13,7 @@ import { planRestore, planRestoreToLatest, primaryDataDirectory } from '../../pr
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
+import { findNamedKeyFile } from '../options/key-file.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { reportFailure } from '../output/failure.ts';
@@ -30,15 +31,14 @@ const FIRST_PORT = 6432;
 
 /** Creates an independent cluster with one primary and one replica from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
-  const { paths } =
-    options.config === undefined
-      ? await findLocalCluster(context, options, 'fork')
-      : inspectLocalCluster((await loadServiceConfig(context, options, 'fork')).settings.data);
+  const member = options.config === undefined ? null : (await loadServiceConfig(context, options, 'fork')).settings;
+  const { paths } = member ? inspectLocalCluster(member.data) : await findLocalCluster(context, options, 'fork');
+  const namedKeyFile = member ? member.backups.keyFile : await findNamedKeyFile(context, 'fork');
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
-  const { state, origin } =
+  const { state, keyFile, origin } =
     target.kind === 'newest'
-      ? await planRestoreToLatest(paths, options.backup)
-      : await planRestore(paths, target, options.backup);
+      ? await planRestoreToLatest(paths, namedKeyFile, options.backup)
+      : await planRestore(paths, namedKeyFile, target, options.backup);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
@@ -61,6 +61,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const restoreArgs = [
     '--from',
     state.archive!.to!,
+    ...(keyFile === null ? [] : ['--backups-key-file', keyFile]),
     '--at',
     formatRecoveryTarget(target),
     ...(options.backup === undefined ? [] : ['--backup', options.backup]),

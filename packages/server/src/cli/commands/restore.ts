@@ -33,6 +33,7 @@ import { stopClusterForRestore } from '../client/stop-cluster.ts';
 import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
 import { waitForRestartAndPrintConnectionInfo, waitForRestoredPrimary } from '../client/wait-for-restart.ts';
 import type { CommandContext } from '../context/command-context.ts';
+import { findNamedKeyFile } from '../options/key-file.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { createProgressView } from '../output/progress-view.ts';
@@ -66,7 +67,8 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   const needsYes = !options.yes && !options.dryRun && !options.json && context.confirm === null;
   // A request for --yes would suggest that the restore is possible, so the target is checked first.
   if (to !== undefined && (options.dryRun || needsYes)) {
-    const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), options.backup);
+    const keyFile = member ? member.settings.backups.keyFile : await findNamedKeyFile(context, 'restore');
+    const plan = await planRestore(paths, keyFile, parseRecoveryTargetOption(to, '--to', 'restore'), options.backup);
     const steps = describeRestoreSteps(plan);
     if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   }
@@ -137,7 +139,7 @@ async function prepareRestore(
     return to === undefined
       ? await prepareRestoreBeforeDrop(paths, before!, backup, stageOptions)
       : await prepareRestoreToTarget(
-          await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), backup),
+          await planRestore(paths, settings.backups.keyFile, parseRecoveryTargetOption(to, '--to', 'restore'), backup),
           stageOptions,
         );
   } finally {
@@ -206,7 +208,7 @@ async function prepareRestoreBeforeDrop(
   stageOptions: StageRestoreOptions,
 ): Promise<PreparedRestore> {
   const table = requireDropTable(statement);
-  const latestPlan = await planRestoreToLatest(paths, backupId);
+  const latestPlan = await planRestoreToLatest(paths, stageOptions.settings.backups.keyFile, backupId);
   const { plan, staged, relationDrop } = await stageRestoreBeforeDrop(latestPlan, table, stageOptions);
   const droppedAt = new Date(relationDrop.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
   return {

@@ -37,7 +37,7 @@ export async function run(
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
-  let origin = await parseDataOrigin(context, options);
+  let origin = await parseDataOrigin(context, options, loadedSettings.settings.backups.keyFile);
   if (origin !== null && (await hasClusterData(clusterPaths(path)))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
     // This process is a detached supervisor that was killed and then restarted with its original arguments. The data
@@ -53,7 +53,10 @@ export async function run(
     ))
       context.terminal.err(`${notice}\n`);
   if (options.claimArchive && !options.background)
-    await (await import('../../provision/restore.ts')).claimClusterArchive(clusterPaths(path));
+    await (await import('../../provision/restore.ts')).claimClusterArchive(
+      clusterPaths(path),
+      loadedSettings.settings.backups.keyFile,
+    );
   // A killed supervisor is restarted automatically, so another one may start, or fail to start, at this moment.
   for (let attempt = 1; !options.background; attempt++) {
     if (inspectLocalCluster(path).supervisorPid !== null) {
@@ -134,6 +137,7 @@ function movePasswordFlagToEnvironment(args: readonly string[], { password }: Up
 async function parseDataOrigin(
   { cwd, env, terminal }: CommandContext,
   { from, at, backup, follow, forkOf }: UpOptions,
+  namedKeyFile: string | null,
 ): Promise<DataOrigin | null> {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
@@ -151,9 +155,11 @@ async function parseDataOrigin(
     const endpoint = await resolveServerUrl(from, { env, cwd }, message => terminal.err(`${message}\n`));
     return { kind: 'server', endpoint, followsSource: follow ?? false };
   }
+  const { resolveKeyFile } = await import('../../provision/archive-config.ts');
   return {
     kind: 'archive',
     from: resolveArchiveUrlOrPath(from, cwd),
+    keyFile: resolveKeyFile(undefined, namedKeyFile),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
     backupId: backup,
     ...(forkOf && { purpose: { kind: 'fork', originalDirectory: forkOf } }),

@@ -1,33 +1,32 @@
 // The `doctor` check of the WAL archive's storage.
 
-import { randomBytes } from 'node:crypto';
-import { openArchiveStorage } from '@understudy/archive';
+import { ArchiveError, probeArchiveStorage } from '@understudy/archive';
 import { existsSync } from '@understudy/os/fs';
 import { EmbeddedStore } from '@understudy/store';
+import { resolveKeyFile } from '../../provision/archive-config.ts';
 import { type DoctorCheck, failedResult, passedResult } from './check.ts';
 
 /**
  * Writes a test object to the archive and then removes the object. This detects a full disk, missing bucket permissions
- * or a wrong address.
+ * or a wrong address. Also checks that the key file fits.
  */
 export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, cluster }) => {
-  const storedLocation = existsSync(cluster.paths.state)
-    ? (await EmbeddedStore.open(cluster.paths.state)).current.state.archive?.to
-    : null;
-  const archiveLocation = loadedSettings.settings.backups.to ?? storedLocation ?? null;
+  const stored = existsSync(cluster.paths.state)
+    ? (await EmbeddedStore.open(cluster.paths.state)).current.state.archive
+    : undefined;
+  const archiveLocation = loadedSettings.settings.backups.to ?? stored?.to ?? null;
   if (archiveLocation === null || archiveLocation === 'none')
     return passedResult('archive', 'none; with --backups-to you get point-in-time recovery');
   try {
-    const storage = await openArchiveStorage(archiveLocation);
-    const name = `check/${randomBytes(8).toString('hex')}`;
-    await storage.create(name, randomBytes(1024));
-    await storage.remove(name);
-    return passedResult('archive', `${storage.displayName} can be written to`);
+    const keyFile = resolveKeyFile(stored, loadedSettings.settings.backups.keyFile);
+    const displayName = await probeArchiveStorage(archiveLocation, keyFile);
+    return passedResult('archive', `${displayName} can be written to${keyFile ? `, encrypted with ${keyFile}` : ''}`);
   } catch (error) {
+    const isKeyError = error instanceof ArchiveError && error.code === 'archive-key';
     return failedResult(
       'archive',
       (error as Error).message,
-      'Free some space, or correct the address or the permissions. Until then, the servers keep the WAL.',
+      `${isKeyError ? 'Correct backups.keyFile, or that file' : 'Free some space, or correct the address or the permissions'}. Until then, the servers keep the WAL.`,
     );
   }
 };

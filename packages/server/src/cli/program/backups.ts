@@ -2,6 +2,7 @@
 
 import type { Command } from 'commander';
 import { type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions } from './define.ts';
+import { addSettingFlags } from './setting-flags.ts';
 
 export function addBackupCommands(program: Command, define: DefineCommand): void {
   const backup = program
@@ -29,5 +30,6 @@ export function addBackupCommands(program: Command, define: DefineCommand): void
     'Check that no base backup or WAL file is missing or damaged.',
     () => import('../commands/backup/verify.ts'),
   ).argument(...placeArgument);
+  for (const command of backup.commands) addSettingFlags(command, { 'backups.keyFile': 'file' });
   for (const command of backup.commands) if (command.name() !== 'create') hideRemoteClusterOptions(command);
 }

@@ -35,6 +35,7 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     'standby.secrets': 'file',
     'standby.passwordFile': 'file',
     'backups.to': 'place',
+    'backups.keyFile': 'file',
   })
     .option(
       '--from <place>',

@@ -85,6 +85,11 @@ async function requireNoRestartNeeded(
       isUnchanged: (resolveArchiveSpec(archive, settings)?.to ?? null) === (archive?.to ?? null),
     },
     {
+      option: '--backups-key-file',
+      key: 'backups.keyFile',
+      isUnchanged: resolveArchiveSpec(archive, settings)?.keyFile === archive?.keyFile,
+    },
+    {
       option: '--durability',
       key: 'durability',
       isUnchanged: durabilityFromSettings(settings).mode === durability.mode,

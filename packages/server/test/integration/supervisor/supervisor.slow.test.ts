@@ -204,7 +204,7 @@ describe('a cluster directory', () => {
     // An archive whose base backup has a record but no data.
     const directory = mkdtempSync(join(root, 'backup-'));
     const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1 << 20 } as const;
-    const archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
+    const archive = await Archive.openOrCreate(await openArchiveStorage(directory, null), owner, true);
     const record = {
       schema: 1,
       id: 'b',
@@ -224,7 +224,7 @@ describe('a cluster directory', () => {
     await archive.putWal({ timeline: 1, startLsn: 0n, endLsn: 64n }, Buffer.alloc(64));
     await archive.writePosition({ timeline: 1, lsn: 64n, history: [], atMs: 1, sinceLsn: 0n });
     const restoring = prepareNewOrExistingCluster(await settings(), paths.root, {
-      origin: { kind: 'archive', from: directory, target: { kind: 'newest' } },
+      origin: { kind: 'archive', from: directory, keyFile: null, target: { kind: 'newest' } },
       progress: () => undefined,
     });
     await expect(restoring).rejects.toThrow(/lost\.gz is missing/);

@@ -37,14 +37,14 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
   const client = await connectToApi(context, options, 'backup');
   const { cluster, primary } = await client.status();
   const url = new URL(await client.connectionUrl('agent'));
-  const { address, isClusterArchive } = await resolveBackupLocation(context, options, options.into);
+  const { address, isClusterArchive, keyFile } = await resolveBackupLocation(context, options, options.into);
   const name = `${cluster}-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}`;
   const destination = isClusterArchive ? address : joinAddress(address, name);
   const path = displayAddress(destination);
   const archive = await translateArchiveErrors(displayAddress(address), async () => {
-    if (isClusterArchive) return await openClusterArchive(client, address);
+    if (isClusterArchive) return await openClusterArchive(client, address, keyFile);
     for (const each of [address, destination])
-      if (await Archive.openIfExists(await openArchiveStorage(each)))
+      if (await Archive.openIfExists(await openArchiveStorage(each, keyFile, { readsPlainArchive: true })))
         throw new UnderstudyError('backup-exists', { path: displayAddress(each) });
     return null;
   });
@@ -73,7 +73,7 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
   };
   const record = await (archive
     ? addBackupToArchive(archive, { id, endpoint }, onProgress)
-    : createSingleBackup(await openArchiveStorage(destination), cluster, { id, endpoint }, onProgress)
+    : createSingleBackup(await openArchiveStorage(destination, keyFile), cluster, { id, endpoint }, onProgress)
   ).catch((error: Error) => {
     throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error) }, { cause: error });
   });
@@ -86,7 +86,7 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
  * Opens the cluster's archive for a backup. The archiver must be working: it supplies the backup's WAL, and it has
  * verified that the archive belongs to this cluster. Throws `backup-failed` or `archive-unusable`.
  */
-async function openClusterArchive(client: ApiClient, address: string): Promise<Archive> {
+async function openClusterArchive(client: ApiClient, address: string, keyFile: string | null): Promise<Archive> {
   const refusal = (why: string): UnderstudyError =>
     new UnderstudyError('backup-failed', { why: `${why}. With --into, the backup goes to another place` });
   // A failure without an alarm may be over already: the archiver's first attempt can precede the server's start.
@@ -99,7 +99,7 @@ async function openClusterArchive(client: ApiClient, address: string): Promise<A
     (await client.status()).archive;
   if (archiver?.state !== 'archiving')
     throw refusal(`the cluster is not archiving: ${archiver?.why ?? 'its archiver has not started on this machine'}`);
-  const archive = await requireArchive(address);
+  const archive = await requireArchive(address, keyFile);
   const conflict = await findOwnerConflict(address);
   if (conflict !== null) throw refusal(conflict);
   return archive;

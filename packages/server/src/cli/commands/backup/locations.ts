@@ -1,15 +1,17 @@
 // Finds the archives that the `backup` subcommands work on.
 
 import { Archive, openArchiveStorage } from '@understudy/archive';
-import { UnderstudyError } from '@understudy/core/cluster';
+import { type ArchiveSpec, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
 import { existsSync, stat } from '@understudy/os/fs';
 import { EmbeddedStore } from '@understudy/store';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
+import { resolveKeyFile } from '../../../provision/archive-config.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import { findProjectDirectory } from '../../../settings/project.ts';
 import { findLocalCluster } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import { findNamedKeyFile } from '../../options/key-file.ts';
 import { resolveArchiveUrlOrPath } from '../../options/recovery-target.ts';
 
 const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
@@ -19,6 +21,8 @@ export interface BackupLocation {
   readonly address: string;
   /** True if this is where the local cluster archives to. */
   readonly isClusterArchive: boolean;
+  /** The path of the key file, or null. */
+  readonly keyFile: string | null;
 }
 
 /**
@@ -30,19 +34,24 @@ export async function resolveBackupLocation(
   options: CommonCliOptions,
   named: string | undefined,
 ): Promise<BackupLocation> {
-  const clusterArchive = await findClusterArchive(context, options);
+  const stored = await findClusterArchive(context, options);
+  const clusterArchive = stored?.to;
+  const keyFile = resolveKeyFile(stored, await findNamedKeyFile(context, 'backup', options));
   const base = named === undefined ? await findProjectDirectory(context.cwd) : context.cwd;
   const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? DEFAULT_BACKUP_DIRECTORY, base);
-  return { address, isClusterArchive: address === clusterArchive };
+  return { address, isClusterArchive: address === clusterArchive, keyFile };
 }
 
-async function findClusterArchive(context: CommandContext, options: CommonCliOptions): Promise<string | null> {
-  if (options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL'])) return null;
+async function findClusterArchive(
+  context: CommandContext,
+  options: CommonCliOptions,
+): Promise<ArchiveSpec | undefined> {
+  if (options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL'])) return undefined;
   const { paths } = await findLocalCluster(context, options, 'backup');
   if (options.data !== undefined && !existsSync(paths.root))
     throw new UnderstudyError('no-cluster', { path: paths.root });
   const state = existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths);
-  return state?.archive?.to ?? null;
+  return state?.archive;
 }
 
 /** Returns the address of the folder `name` at `address`, with the same options if that is a bucket. */
@@ -60,9 +69,13 @@ export function displayAddress(address: string): string {
  * Opens the archive at the location, or else the archives directly below it. Throws `archive-unusable` if the storage
  * cannot be read, or if the cluster's own archive is not there.
  */
-export async function openArchives({ address, isClusterArchive }: BackupLocation): Promise<readonly Archive[]> {
+export async function openArchives({
+  address,
+  isClusterArchive,
+  keyFile,
+}: BackupLocation): Promise<readonly Archive[]> {
   return await translateArchiveErrors(displayAddress(address), async () => {
-    const storage = await openArchiveStorage(address);
+    const storage = await openArchiveStorage(address, keyFile, { readsPlainArchive: !isClusterArchive });
     const archive = await Archive.openIfExists(storage);
     if (archive !== null) return [archive];
     const names = isClusterArchive ? [] : await storage.list('');
@@ -71,14 +84,14 @@ export async function openArchives({ address, isClusterArchive }: BackupLocation
     );
     const archives: Archive[] = [];
     for (const each of isClusterArchive ? [address] : [...folders].sort().map(folder => joinAddress(address, folder)))
-      archives.push(await requireArchive(each));
+      archives.push(await requireArchive(each, keyFile));
     return archives;
   });
 }
 
 /** Throws `archive-unusable` if there is no archive at the address, and `ArchiveError`. */
-export async function requireArchive(address: string): Promise<Archive> {
-  const archive = await Archive.openIfExists(await openArchiveStorage(address));
+export async function requireArchive(address: string, keyFile: string | null): Promise<Archive> {
+  const archive = await Archive.openIfExists(await openArchiveStorage(address, keyFile, { readsPlainArchive: true }));
   if (archive !== null) return archive;
   throw new UnderstudyError('archive-unusable', { path: displayAddress(address), why: 'archive.json is missing' });
 }

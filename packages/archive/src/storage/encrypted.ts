@@ -1,0 +1,144 @@
+// Encrypts every object of an archive before it reaches the storage.
+//
+// An archive is encrypted as a whole or not at all, and its first object, `archive.json`, says which. `Archive` reads
+// that object before each write, so a process without a fitting key writes nothing.
+
+import { randomUUID } from 'node:crypto';
+import { SerialQueue } from '@understudy/os';
+import { type DecryptedObject, isEncrypted, KeyFile } from './age.ts';
+import { ArchiveError, type ArchiveStorage, isOutageError, OWNER_FILE } from './storage.ts';
+
+/** A machine with an outdated key file may have written records meanwhile. */
+const RECORD_CHECK_INTERVAL_MS = 3_600_000;
+
+/** Everything but WAL and the content of base backups. A record can outlive any retention period. */
+const isRecord = (name: string): boolean => /\.(json|history)$|^periods\//.test(name);
+
+/** Returns the storage of a process that has no key. Reading an encrypted object throws `archive-key`. */
+export function refuseEncryptedObjects(storage: ArchiveStorage): ArchiveStorage {
+  return {
+    displayName: storage.displayName,
+    flushIntervalMs: storage.flushIntervalMs,
+    list: prefix => storage.list(prefix),
+    read: async name => {
+      const content = await storage.read(name);
+      if (content === null || !isEncrypted(content)) return content;
+      throw new ArchiveError('archive-key', `${name} is encrypted, and backups.keyFile is not set`);
+    },
+    create: (name, content) => storage.create(name, content),
+    replace: (name, content) => storage.replace(name, content),
+    remove: name => storage.remove(name),
+  };
+}
+
+/**
+ * Never writes plain text. Reads and writes throw `archive-key` if the key file cannot be used or does not fit, and
+ * reads throw `archive-damaged` for an object that is not what was written to this archive under its name.
+ */
+export class EncryptedStorage implements ArchiveStorage {
+  readonly displayName: string;
+  readonly flushIntervalMs: number;
+  readonly #storage: ArchiveStorage;
+  readonly #keyFile: KeyFile;
+  readonly #readsPlainArchive: boolean;
+  /** Keeps `addKeysToRecords` from bringing back a record that this process has just replaced or removed. */
+  readonly #recordChanges = new SerialQueue();
+  /** What `archive.json` said when it was last read. Null if it was missing, or has not been read. */
+  #archive: { readonly id: string } | 'plain' | null = null;
+  #recordCheck = { hints: '', validUntilMs: 0 };
+
+  constructor(storage: ArchiveStorage, keyFile: string, readsPlainArchive: boolean) {
+    this.displayName = storage.displayName;
+    this.flushIntervalMs = storage.flushIntervalMs;
+    this.#storage = storage;
+    this.#keyFile = new KeyFile(keyFile);
+    this.#readsPlainArchive = readsPlainArchive;
+  }
+
+  async list(prefix: string): Promise<readonly string[]> {
+    return await this.#storage.list(prefix);
+  }
+
+  async read(name: string): Promise<Buffer | null> {
+    if (name === OWNER_FILE) return await this.#readOwnerRecord();
+    if (this.#archive === null) await this.#readOwnerRecord();
+    if (this.#archive !== 'plain') return (await this.#readEncrypted(name))?.content ?? null;
+    const content = await this.#storage.read(name);
+    if (content === null || !isEncrypted(content)) return content;
+    throw new ArchiveError('archive-key', `${name} is encrypted but ${OWNER_FILE} is not, so one of them was replaced`);
+  }
+
+  async create(name: string, content: Buffer): Promise<boolean> {
+    return await this.#storage.create(name, await this.#encrypt(name, content));
+  }
+
+  async replace(name: string, content: Buffer): Promise<void> {
+    await this.#change(name, async () => this.#storage.replace(name, await this.#encrypt(name, content)));
+  }
+
+  async remove(name: string): Promise<void> {
+    await this.#change(name, () => this.#storage.remove(name));
+  }
+
+  async addKeysToRecords(signal: AbortSignal): Promise<void> {
+    const hints = (await this.#keyFile.readHints()).join();
+    if (hints === this.#recordCheck.hints && performance.now() < this.#recordCheck.validUntilMs) return;
+    // The position is rewritten every few seconds anyway, and after a failover by another machine.
+    const names = (await this.list('')).filter(name => isRecord(name) && !name.endsWith('position.json'));
+    for (const name of names) {
+      if (signal.aborted) return;
+      await this.#change(name, async () => {
+        // A record that cannot be decrypted is reported by those who need it.
+        const record = await this.#readEncrypted(name).catch(error =>
+          isOutageError(error) ? Promise.reject(error) : null,
+        );
+        if (record?.hasAllKeys === false) await this.#storage.replace(name, await this.#encrypt(name, record.content));
+      });
+    }
+    this.#recordCheck = { hints, validUntilMs: performance.now() + RECORD_CHECK_INTERVAL_MS };
+  }
+
+  async #change(name: string, work: () => Promise<void>): Promise<void> {
+    await (isRecord(name) ? this.#recordChanges.run(work) : work());
+  }
+
+  async #readOwnerRecord(): Promise<Buffer | null> {
+    const stored = await this.#storage.read(OWNER_FILE);
+    if (stored === null) {
+      // An unusable key file is reported before an archive is begun with it.
+      await this.#keyFile.readHints();
+      this.#archive = null;
+      return null;
+    }
+    if (stored.toString('latin1', 0, 1) === '{') {
+      if (!this.#readsPlainArchive) throw plainArchiveError();
+      this.#archive = 'plain';
+      return stored;
+    }
+    const { content, archiveId } = await this.#keyFile.decrypt(OWNER_FILE, stored);
+    this.#archive = { id: archiveId };
+    return content;
+  }
+
+  async #readEncrypted(name: string): Promise<DecryptedObject | null> {
+    const archive = this.#archive;
+    const stored = await this.#storage.read(name);
+    const object = stored && (await this.#keyFile.decrypt(name, stored));
+    if (object === null || archive === null || (archive !== 'plain' && archive.id === object.archiveId)) return object;
+    throw new ArchiveError('archive-damaged', `${name} is from another archive than ${OWNER_FILE}`);
+  }
+
+  async #encrypt(name: string, content: Buffer): Promise<Buffer> {
+    if (this.#archive === null) await this.#readOwnerRecord();
+    if (this.#archive === 'plain') throw plainArchiveError();
+    if (this.#archive === null && name !== OWNER_FILE)
+      throw new ArchiveError('archive-unreachable', `${this.displayName} has no ${OWNER_FILE}`);
+    return await this.#keyFile.encrypt(this.#archive?.id ?? randomUUID(), name, content);
+  }
+}
+
+const plainArchiveError = (): ArchiveError =>
+  new ArchiveError(
+    'archive-key',
+    'the archive is not encrypted, and cannot become so: give backups.to a new place, or set backups.keyFile to none',
+  );
