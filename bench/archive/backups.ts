@@ -1,4 +1,4 @@
-// Times full backups and restores with Understudy's archive and with pgBackRest.
+// Times full backups and restores with Understudy's archive, with and without encryption, and with pgBackRest.
 
 import { execFile } from 'node:child_process';
 import { mkdir, rm, writeFile } from 'node:fs/promises';
@@ -10,8 +10,9 @@ import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@und
 import { Archive } from '../../packages/archive/src/archive.ts';
 import { takeBackupToArchive } from '../../packages/archive/src/base-backup.ts';
 import { restoreToPointInTime } from '../../packages/archive/src/point-in-time-recovery.ts';
-import { DirectoryStorage } from '../../packages/archive/src/storage/directory.ts';
+import { openArchiveStorage } from '../../packages/archive/src/storage/open.ts';
 import { archiveWal, queryIdentityAndWalPosition } from '../../packages/archive/src/wal-session.ts';
+import { createKey, writeKeyFile } from '../../packages/archive/test/key-file.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import {
   CREDENTIALS,
@@ -25,12 +26,16 @@ import {
 /** Process count for pgBackRest. It matches the four threads of Node's pool, which Understudy's archive uses. */
 const PROCESSES = 4;
 
+type Rounds = Readonly<Record<'Understudy' | 'encrypted' | 'pgBackRest', number[]>>;
+
+const emptyRounds = (): Rounds => ({ Understudy: [], encrypted: [], pgBackRest: [] });
+
 export interface BackupTimes {
   /** Size of the data. */
   readonly bytes: number;
   /** Duration of each round, in seconds. */
-  readonly backup: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
-  readonly restore: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
+  readonly backup: Rounds;
+  readonly restore: Rounds;
 }
 
 const run = promisify(execFile);
@@ -42,10 +47,15 @@ async function timeSeconds(work: () => Promise<unknown>): Promise<number> {
 }
 
 /**
- * Times a full backup, and a restore of the latest state until PostgreSQL accepts queries. The two tools alternate, and
- * both use gzip level 1.
+ * Times a full backup, and a restore of the latest state until PostgreSQL accepts queries. The tools alternate, and all
+ * use gzip level 1. `randomMb` adds random bytes, which compression leaves for the encryption in full.
  */
-export async function measureBackups(scale: number, rounds: number, log: (text: string) => void): Promise<BackupTimes> {
+export async function measureBackups(
+  scale: number,
+  randomMb: number,
+  rounds: number,
+  log: (text: string) => void,
+): Promise<BackupTimes> {
   const bench = await createSandbox('system');
   try {
     const backRest = await PgBackRest.prepare(bench);
@@ -67,27 +77,37 @@ export async function measureBackups(scale: number, rounds: number, log: (text: 
       PGPASSWORD: CREDENTIALS.superuser,
     };
     await run('pgbench', ['-i', '-q', '-s', String(scale), 'postgres'], { env: login });
+    await sql(
+      source,
+      `CREATE TABLE noise AS SELECT (SELECT string_agg(sha512(int8send(i * 16 + j)), '') FROM generate_series(0, 15) j)
+       FROM generate_series(1, ${randomMb * 1024}::bigint) i`,
+    );
     await sql(source, 'CHECKPOINT');
     const [size] = await sql(source, 'SELECT sum(pg_database_size(oid))::bigint AS bytes FROM pg_database');
     await backRest.begin(source);
-    const understudy = await UnderstudyArchive.prepare(bench, source);
+    const understudy = await UnderstudyArchive.prepare(bench, source, 'Understudy');
+    const encrypted = await UnderstudyArchive.prepare(bench, source, 'encrypted');
     const times: BackupTimes = {
       bytes: Number(size?.['bytes']),
-      backup: { Understudy: [], pgBackRest: [] },
-      restore: { Understudy: [], pgBackRest: [] },
+      backup: emptyRounds(),
+      restore: emptyRounds(),
     };
     for (let round = 0; round < rounds; round++) {
-      const tools = round % 2 === 0 ? ([understudy, backRest] as const) : ([backRest, understudy] as const);
+      const tools = round % 2 === 0 ? [understudy, encrypted, backRest] : [backRest, encrypted, understudy];
       for (const operation of ['backup', 'restore'] as const) {
         for (const tool of tools) {
+          const before = process.cpuUsage();
           const seconds = await timeSeconds(() => tool[operation]());
           times[operation][tool.name].push(seconds);
-          log(`${operation} by ${tool.name}: ${seconds.toFixed(1)} s`);
+          const { user, system } = process.cpuUsage(before);
+          const usage = `${((user + system) / 1e6).toFixed(1)} s of CPU, ${(process.memoryUsage.rss() / 1e6).toFixed(0)} MB`;
+          log(`${operation} by ${tool.name}: ${seconds.toFixed(1)} s (this process: ${usage})`);
           if (operation === 'restore') await tool.removeRestored();
         }
       }
     }
     await understudy.end();
+    await encrypted.end();
     return times;
   } finally {
     await bench.close();
@@ -95,7 +115,7 @@ export async function measureBackups(scale: number, rounds: number, log: (text: 
 }
 
 class UnderstudyArchive {
-  readonly name = 'Understudy';
+  readonly name: 'Understudy' | 'encrypted';
   readonly #bench: Sandbox;
   readonly #source: Endpoint;
   readonly #archive: Archive;
@@ -103,13 +123,18 @@ class UnderstudyArchive {
   #archiving: Promise<unknown> = Promise.resolve();
   #restored: TestMember | null = null;
 
-  private constructor(bench: Sandbox, source: Endpoint, archive: Archive) {
+  private constructor(name: UnderstudyArchive['name'], bench: Sandbox, source: Endpoint, archive: Archive) {
+    this.name = name;
     this.#bench = bench;
     this.#source = source;
     this.#archive = archive;
   }
 
-  static async prepare(bench: Sandbox, source: TestMember): Promise<UnderstudyArchive> {
+  static async prepare(
+    bench: Sandbox,
+    source: TestMember,
+    name: UnderstudyArchive['name'],
+  ): Promise<UnderstudyArchive> {
     const endpoint = {
       host: '127.0.0.1',
       port: source.spec.settings.port,
@@ -123,8 +148,13 @@ class UnderstudyArchive {
       systemId: serverWal.systemId,
       segmentBytes: serverWal.segmentBytes,
     } as const;
-    const archive = await Archive.openOrCreate(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
-    const understudy = new UnderstudyArchive(bench, endpoint, archive);
+    const keyFile = name === 'encrypted' ? writeKeyFile(bench.directory, 'key', await createKey()) : null;
+    const archive = await Archive.openOrCreate(
+      await openArchiveStorage(join(bench.directory, name), keyFile),
+      owner,
+      true,
+    );
+    const understudy = new UnderstudyArchive(name, bench, endpoint, archive);
     const onPosition = (position: ArchivedPosition): Promise<void> => archive.writePosition(position);
     understudy.#archiving = archiveWal({
       archive,

@@ -1,7 +1,8 @@
 // Benchmarks the archive on one machine: full backups and restores against pgBackRest, and write throughput with
 // archiving on and off.
 //
-//     npm run bench -- archive [--scale 340] [--rounds 3] [--seconds 10] [--only copies|writes] [--out DIR]
+//     npm run bench -- archive [--scale 340] [--random-mb 0] [--rounds 3] [--seconds 10] [--only copies|writes]
+//                              [--out DIR]
 //
 // Requires Debian's PostgreSQL and pgBackRest. pgbench scale 340 is 5 GB.
 
@@ -14,6 +15,7 @@ import { measureWrites } from './writes.ts';
 const { values } = parseArgs({
   options: {
     scale: { type: 'string', default: '340' },
+    'random-mb': { type: 'string', default: '0' },
     rounds: { type: 'string', default: '3' },
     seconds: { type: 'string', default: '10' },
     only: { type: 'string' },
@@ -25,17 +27,34 @@ const log = (text: string): void => void process.stderr.write(`${text}\n`);
 const ratioText = (ours: readonly number[], theirs: readonly number[]): string =>
   ratioOfRounds(ours, theirs)?.median.toFixed(2) ?? '';
 
-const copies = values.only === 'writes' ? null : await measureBackups(Number(values.scale), rounds, log);
+const copies =
+  values.only === 'writes'
+    ? null
+    : await measureBackups(Number(values.scale), Number(values['random-mb']), rounds, log);
 const writes = values.only === 'copies' ? null : await measureWrites(Number(values.seconds), rounds * 3, log);
 const parts: string[] = [];
 if (copies !== null) {
   const rows = (['backup', 'restore'] as const).map(operation => {
-    const { Understudy: ours, pgBackRest: theirs } = copies[operation];
-    return [operation, median(ours).toFixed(1), median(theirs).toFixed(1), ratioText(theirs, ours)];
+    const { Understudy: ours, encrypted, pgBackRest: theirs } = copies[operation];
+    return [
+      operation,
+      median(ours).toFixed(1),
+      median(theirs).toFixed(1),
+      ratioText(theirs, ours),
+      median(encrypted).toFixed(1),
+      ratioText(encrypted, ours),
+    ];
   });
   parts.push(
     markdownTable([
-      [`${(copies.bytes / 1e9).toFixed(1)} GB, seconds`, 'Understudy', 'pgBackRest', 'times as fast'],
+      [
+        `${(copies.bytes / 1e9).toFixed(1)} GB, seconds`,
+        'Understudy',
+        'pgBackRest',
+        'times as fast',
+        'encrypted',
+        'times as long',
+      ],
       ...rows,
     ]),
   );

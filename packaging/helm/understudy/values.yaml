@@ -29,6 +29,10 @@ settings: {}
 # Access rules in the format of pg_hba.conf. "" means no rules. With null, those of `understudy config access` apply.
 accessRules: null
 
+# A Secret whose entry `key` has keys from `age-keygen`. Backups are encrypted with them, and `restore` reads with them.
+backupKey:
+  secret: ""
+
 # A new release starts with the data of this archive. Ignored once the cluster exists.
 restore:
   from: ""

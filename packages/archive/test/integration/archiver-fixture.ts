@@ -16,6 +16,7 @@ const DAY_MS = 86_400_000;
 export function buildArchiverOptions(directory: string, storage: ArchiveStorage): ArchiverOptions {
   return {
     location: storage.displayName,
+    keyFile: null,
     archiveId: 'a',
     isNewArchive: true,
     sequenceFile: null,

@@ -17,8 +17,10 @@ import { BackupScheduler } from '../../src/backup-scheduler.ts';
 import { takeBackupToArchive } from '../../src/base-backup.ts';
 import { checkArchive } from '../../src/check-archive.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../src/compression.ts';
+import { DirectoryStorage } from '../../src/storage/directory.ts';
 import { openArchiveStorage } from '../../src/storage/open.ts';
-import type { ArchiveStorage } from '../../src/storage/storage.ts';
+import { type ArchiveStorage, OWNER_FILE } from '../../src/storage/storage.ts';
+import { writeKeyFile } from '../key-file.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
 const DAMAGE = {
@@ -36,21 +38,24 @@ const DAMAGE = {
  * Defines the tests on an archive with a failover, two full backups and an incremental one.
  *
  * @param addressOf Returns the address of an empty storage of this name.
+ * @param key Encrypts the archives, which must then be directories.
  */
 export function testDamagedArchives(
   addressOf: (name: string, sandbox: Sandbox) => string,
   scope: 'all' | 'first',
+  key?: string,
 ): void {
   let sandbox: Sandbox;
   let primary: TestMember;
   let original: ArchiveStorage;
   let backups: readonly BackupRecord[];
+  let keyFile: string | null;
   let beforeRecentWalMs: number;
   /** A part of the name of each object that the tests damage. */
   const objects: Record<string, string> = { history: 'history/' };
   const select = <T>(cases: readonly T[]): readonly T[] => (scope === 'all' ? cases : cases.slice(0, 1));
   const open = async (): Promise<ArchiveStorage> =>
-    Object.assign(await openArchiveStorage(addressOf(randomUUID(), sandbox), null), { flushIntervalMs: 100 });
+    Object.assign(await openArchiveStorage(addressOf(randomUUID(), sandbox), keyFile), { flushIntervalMs: 100 });
 
   async function insertInNewSegment(): Promise<string> {
     await sql(primary, 'INSERT INTO t DEFAULT VALUES');
@@ -66,10 +71,11 @@ export function testDamagedArchives(
     const storage = await open();
     const names = await original.list('');
     expect(names.join()).toContain(objects[object]);
-    for (const name of names) {
-      const content = (await original.read(name))!;
-      const changed = name.includes(objects[object]!) ? await DAMAGE[damage](content, name) : content;
-      if (changed !== null) await storage.replace(name, changed);
+    for (const name of new Set([OWNER_FILE, ...names])) await storage.replace(name, (await original.read(name))!);
+    const target = keyFile === null || damage === 'wrong inside' ? storage : new DirectoryStorage(storage.displayName);
+    for (const name of names.filter(each => each.includes(objects[object]!))) {
+      const changed = await DAMAGE[damage]((await target.read(name))!, name);
+      await (changed === null ? target.remove(name) : target.replace(name, changed));
     }
     return storage;
   }
@@ -84,6 +90,7 @@ export function testDamagedArchives(
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
+    keyFile = key === undefined ? null : writeKeyFile(sandbox.directory, 'key', key);
     primary = await sandbox.member('n1', 30, { operatorSettings: { summarize_wal: 'on', wal_keep_size: '1GB' } });
     const { server } = primary;
     await startPrimary(primary);

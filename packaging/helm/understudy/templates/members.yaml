@@ -10,6 +10,8 @@
 {{- range $key, $_ := pick .Values.settings "port" "memberPort" "httpPort" "host" "httpHost" "data" "replicas" }}
 {{- fail (printf "settings.%s cannot be set, because the chart determines it" $key) }}
 {{- end }}
+{{- /* With --reuse-values, a release of an earlier chart lacks this value. */}}
+{{- $keySecret := (.Values.backupKey).secret }}
 {{- $sets := dict "m" (print .Release.Name "-member") "r" (print .Release.Name "-replica") }}
 {{- $rule := dict "apiGroups" (list "apps") "resources" (list "statefulsets/scale") "resourceNames" (list $sets.m $sets.r) "verbs" (list "get") }}
 {{- $account := $values.serviceAccount }}
@@ -31,6 +33,9 @@ spec:
 {{- $isMember := eq $component "member" }}
 {{- $config := merge (dict "httpHost" "0.0.0.0" "httpTls" "machine" "expectsProxy" (or $.Values.proxy.autoscaling.enabled (gt (int $.Values.proxy.replicas) 0)) "statefulSets" $sets) (omit (include "understudy.config" $ | fromYaml) "tls") }}
 {{- $config = merge $config (include "understudy.etcdLoginConfig" (list $ "member") | fromYaml) }}
+{{- if $keySecret }}
+{{- $config = merge (dict "backups" (dict "keyFile" "backups.key")) $config }}
+{{- end }}
 {{- if not $isMember }}
 {{- $config = merge (dict "nofailover" true "nosync" true) $config }}
 {{- else }}
@@ -115,6 +120,9 @@ spec:
             sources:
               - configMap: { name: {{ $.Release.Name }}-{{ $component }} }
               - secret: { name: {{ $.Release.Name }}-app, items: [{ key: password, path: application-password }] }
+              {{- with $keySecret }}
+              - secret: { name: {{ . }}, items: [{ key: key, path: backups.key }] }
+              {{- end }}
               {{- include "understudy.files" (list $ "member") | nindent 14 }}
         {{- with $values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
   {{- include "understudy.claim" $values.storage | nindent 2 }}
