@@ -182,6 +182,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const dayMs = 86_400_000;
     const options = {
       location: storage.displayName,
+      keyFile: null,
       archiveId: 'a',
       isNewArchive: true,
       sequenceFile: null,
