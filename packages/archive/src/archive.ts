@@ -12,8 +12,13 @@ import {
   type ArchivedPosition,
   type ArchiveListing,
   type ArchiveWriter,
+  type ClusterConfiguration,
+  CONFIGURATION_PREFIX,
+  type ConfigurationObject,
+  configurationObjectName,
   findContiguousWalRanges,
   type InPlaceRestoreRecord,
+  parseConfigurationNames,
   parseWalObjectName,
   planRecovery,
   type RecoveryPlanResult,
@@ -389,6 +394,21 @@ export class Archive {
     await this.storage.replace(VERIFICATION_FILE, toJson(record));
   }
 
+  /** Returns the records of the configuration, oldest first. */
+  async listConfigurations(): Promise<readonly ConfigurationObject[]> {
+    return parseConfigurationNames(await this.storage.list(CONFIGURATION_PREFIX));
+  }
+
+  /** Throws `archive-missing` or `archive-damaged`. */
+  async readConfiguration(object: ConfigurationObject): Promise<ClusterConfiguration> {
+    const name = configurationObjectName(object);
+    return parseRecord<ClusterConfiguration>('configuration', name, await this.#readRequired(name));
+  }
+
+  async putConfiguration(object: ConfigurationObject, configuration: ClusterConfiguration): Promise<void> {
+    await this.storage.replace(configurationObjectName(object), toJson(configuration));
+  }
+
   /** Stores the cluster state in the same format as a member's local copy. */
   async saveStateCopy(state: ClusterState): Promise<void> {
     await this.storage.replace('state-copy.json', toJson(state));
@@ -517,20 +537,23 @@ interface PositionJson extends WalPositionJson {
   readonly atMs: number;
   /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
   readonly sinceLsn: string;
+  readonly configuration?: number;
   readonly writer?: ArchiveWriter;
 }
 
-const positionToJson = ({ atMs, sinceLsn, writer, ...position }: ArchivedPosition): PositionJson => ({
+const positionToJson = ({ atMs, sinceLsn, configuration, writer, ...position }: ArchivedPosition): PositionJson => ({
   ...walPositionToJson(position),
   atMs,
   sinceLsn: formatLsn(sinceLsn),
+  ...(configuration !== undefined && { configuration }),
   ...(writer && { writer }),
 });
 
-const positionFromJson = ({ atMs, sinceLsn, writer, ...position }: PositionJson): ArchivedPosition => ({
+const positionFromJson = ({ atMs, sinceLsn, configuration, writer, ...position }: PositionJson): ArchivedPosition => ({
   ...walPositionFromJson(position),
   atMs,
   sinceLsn: parseLsn(sinceLsn),
+  ...(configuration !== undefined && { configuration }),
   ...(writer && { writer }),
 });
 

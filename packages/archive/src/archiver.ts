@@ -20,6 +20,7 @@ import { REPLICATION_ROLE } from '@understudy/postgres/config';
 import { advanceSlot } from '@understudy/postgres/instance';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
+import { ConfigurationRecorder } from './configuration-recorder.ts';
 import {
   type ArchiverOptions,
   type ArchiverTopology,
@@ -66,6 +67,7 @@ export class Archiver {
   readonly #storage: ArchiveStorage;
   readonly #send: (message: MessageFromArchiver) => void;
   readonly #backupScheduler: BackupScheduler;
+  readonly #configurationRecorder = new ConfigurationRecorder();
   readonly #stopController = new AbortController();
   #topology: ArchiverTopology;
   /** Aborted when the primary changes, which ends the current stream or backoff. */
@@ -102,6 +104,7 @@ export class Archiver {
     this.#topology = topology;
     this.#send = send;
     this.#mayCreate = options.isNewArchive;
+    this.#observeConfiguration();
     this.#backupScheduler = new BackupScheduler({
       ...options,
       verify: archive =>
@@ -118,10 +121,16 @@ export class Archiver {
   updateTopology(topology: ArchiverTopology): void {
     const previousPrimary = this.#topology.primary;
     this.#topology = topology;
+    this.#observeConfiguration();
     // A connection may have been refused before the start was reported.
     if (this.#failure && !this.#failure.alarm && this.#isCausedByStart(this.#failure.error)) this.#failure = null;
     if (previousPrimary?.id !== topology.primary?.id || previousPrimary?.port !== topology.primary?.port)
       this.#attemptController.abort();
+  }
+
+  #observeConfiguration(): void {
+    const { configuration } = this.#topology;
+    if (configuration) this.#configurationRecorder.observe(configuration, this.#localPrimary !== null);
   }
 
   /** Runs until `stop` is called. */
@@ -287,8 +296,15 @@ export class Archiver {
     const hasAdvanced = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
     this.#lagBytes = lagBytes(serverLsn, position.lsn);
-    if (hasAdvanced || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
-      await this.#savePosition(archive, position);
+    const configuration = await this.#configurationRecorder.flush(
+      archive,
+      // The first record must precede every position that can be restored.
+      this.#expectedPosition ?? { ...position, lsn: 0n },
+      this.#topology.primaryDataDirectory,
+    );
+    const isDue = now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS;
+    if (hasAdvanced || isDue || configuration !== this.#position?.configuration) {
+      await this.#savePosition(archive, { ...position, configuration });
       this.#positionSavedAtMs = now;
     }
     const { state } = this.#topology;

@@ -4,6 +4,8 @@ import {
   type ArchivedPosition,
   type ArchiveStatus,
   chooseBaseForIncrementalBackup,
+  configurationObjectName,
+  findExpiredConfigurations,
   findExpiredObjects,
   findRestoreProblem,
   isBackupDue,
@@ -372,6 +374,9 @@ export class BackupScheduler {
       this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because backups.keep is ${keep}.`);
     }
     for (const { name } of expired.wal) await archive.storage.remove(name);
+    const retained = backups.filter(backup => !expired.backups.includes(backup));
+    for (const object of findExpiredConfigurations(await archive.listConfigurations(), retained))
+      await archive.storage.remove(configurationObjectName(object));
     for (const id of await archive.listUnfinishedBackups())
       if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);
     if (expired.backups.length > 0) this.#inventory = await readInventory(archive, this.#inventory);

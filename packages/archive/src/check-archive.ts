@@ -48,6 +48,12 @@ export async function checkArchive(archive: Archive, signal?: AbortSignal): Prom
   for (const [timeline, history] of listing.histories)
     if ((await archive.readHistory(timeline, history)) === null)
       problems.add(`the history file of timeline ${timeline} is missing or damaged`);
+  for (const object of await archive.listConfigurations())
+    await archive.readConfiguration(object).catch((error: unknown) => {
+      if (!isDamageError(error)) throw error;
+      // A record that has disappeared has expired.
+      if (error.code !== 'archive-missing') problems.add(error.message);
+    });
   return {
     backups: backups.length,
     files: backups.reduce((sum, { files }) => sum + files, 0),

@@ -6,7 +6,12 @@ export { addBackupToArchive, createSingleBackup } from './manual-backup.ts';
 export * from './messages.ts';
 export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-recovery.ts';
 export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
-export { queryRestoredData, type RestorePurpose, TURNED_OFF_NOTES } from './restored-data.ts';
+export {
+  queryRestoredData,
+  type RestoredConfiguration,
+  type RestorePurpose,
+  TURNED_OFF_NOTES,
+} from './restored-data.ts';
 export { assertIsArchiveWriter, claimArchive } from './same-history.ts';
 export { openArchiveStorage, probeArchiveStorage } from './storage/open.ts';
 export { ArchiveError } from './storage/storage.ts';

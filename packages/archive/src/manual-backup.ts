@@ -2,7 +2,13 @@
 // backup is an archive of its own, with one base backup and the WAL that it needs.
 
 import { randomUUID } from 'node:crypto';
-import { type ArchivedPosition, formatManualBackupId, isBackupUsable, wasClockSetBack } from '@understudy/core/archive';
+import {
+  type ArchivedPosition,
+  type ClusterConfiguration,
+  formatManualBackupId,
+  isBackupUsable,
+  wasClockSetBack,
+} from '@understudy/core/archive';
 import { type CopyProgress, parseLsn } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { type Endpoint, withConnection } from '@understudy/postgres/client';
@@ -69,7 +75,7 @@ async function waitForWalOfBackup(
 export async function createSingleBackup(
   storage: ArchiveStorage,
   cluster: string,
-  server: SourceServer,
+  server: SourceServer & { readonly configuration?: ClusterConfiguration | undefined },
   onProgress: ProgressListener,
 ): Promise<BackupRecord> {
   const { endpoint } = server;
@@ -80,6 +86,8 @@ export async function createSingleBackup(
   const archive = await Archive.openOrCreate(storage, owner, true);
   try {
     if (historyText !== null) await archive.putHistory(timeline, historyText);
+    if (server.configuration)
+      await archive.putConfiguration({ sequence: 1, atMs: 0, timeline: 0, lsn: 0n }, server.configuration);
     return await takeBackupWithWal(archive, server, serverWal, onProgress);
   } catch (error) {
     await removeAllObjects(storage).catch(() => undefined);
@@ -130,7 +138,7 @@ async function takeBackupWithWal(
       return reached;
     }, record);
     if (position === null) throw new ArchiveError('archive-gap', 'the WAL that the backup needs has not arrived');
-    await archive.writePosition(position);
+    await archive.writePosition({ ...position, configuration: 1 });
     return record;
   } finally {
     stop.abort();

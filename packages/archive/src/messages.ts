@@ -1,6 +1,6 @@
 // The IPC messages between the supervisor and the archiver process.
 
-import type { ArchiveStatus } from '@understudy/core/archive';
+import type { ArchiveStatus, ClusterConfiguration } from '@understudy/core/archive';
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { Credentials, TlsFilePaths } from '@understudy/postgres/client';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
@@ -60,6 +60,10 @@ export interface ArchiverTopology {
    * a single-machine cluster.
    */
   readonly state?: ClusterState;
+  /** The archiver records each change. */
+  readonly configuration?: ClusterConfiguration;
+  /** Where the archiver reads the configuration files, if the primary runs on this machine. */
+  readonly primaryDataDirectory?: string | undefined;
 }
 
 export type MessageToArchiver =

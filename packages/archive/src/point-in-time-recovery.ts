@@ -36,10 +36,12 @@ import type { Archive } from './archive.ts';
 import { REPLAY_WINDOW_BYTES, replayWithRestartpoints, TARGET_NOT_REACHED } from './bounded-replay.ts';
 import { formatWalGapError } from './recovery-plan.ts';
 import {
+  type ConfigurationRecord,
   configureRestoredData,
   openEveryDatabase,
+  type RestoredConfiguration,
   type RestorePurpose,
-  removeUnsupportedSettings,
+  readConfigurationRecord,
 } from './restored-data.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { UnusableBackupError, unpackBackup } from './unpack-backup.ts';
@@ -79,8 +81,8 @@ export interface RecoveryStopPoint {
   readonly stoppedBefore: TransactionRecord | null;
   /** The databases that cannot be opened, because DROP DATABASE had already begun on them. */
   readonly invalidDatabases: readonly string[];
-  /** Why settings of the original, which runs another major version, were left out, as clauses. */
-  readonly omittedSettings: readonly string[];
+  /** Null after a restore in place. */
+  readonly configuration: RestoredConfiguration | null;
   /** The base backup that the data came from. */
   readonly backupId: string;
   /** Why newer backups were passed over, as clauses without a final period. */
@@ -89,7 +91,7 @@ export interface RecoveryStopPoint {
   readonly clockStep: ClockStep | null;
 }
 
-type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 'invalidDatabases' | 'omittedSettings'>;
+type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 'invalidDatabases' | 'configuration'>;
 
 /**
  * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
@@ -103,7 +105,8 @@ export async function restoreToPointInTime(
   archive: Archive,
   options: PointInTimeRestoreOptions,
 ): Promise<RecoveryStopPoint> {
-  const { plan, recoveryTarget: target, signal } = options;
+  const { plan, recoveryTarget: target, purpose, signal } = options;
+  const record = purpose?.kind === 'in-place' ? null : await readConfigurationRecord(archive, target, plan);
   const {
     stopLsn,
     firstLaterTransaction: stoppedBefore,
@@ -117,7 +120,7 @@ export async function restoreToPointInTime(
     if (failures.some(({ backupId }) => backupId === id || backupId === basedOn)) continue;
     if (id !== plan.backup.id) await options.beforeFallback?.(source);
     try {
-      const result = await restoreFromSource(spec, archive, source, stopLsn, options);
+      const result = await restoreFromSource(spec, archive, source, stopLsn, record, options);
       return {
         ...result,
         stoppedBefore,
@@ -144,6 +147,7 @@ async function restoreFromSource(
   archive: Archive,
   source: RecoverySource,
   stopLsn: Lsn | null,
+  record: ConfigurationRecord | null,
   options: PointInTimeRestoreOptions,
 ): Promise<ReplayResult> {
   const { account, credentials, paths, provider } = spec;
@@ -167,8 +171,7 @@ async function restoreFromSource(
       await reservePromotionTimeline(account, tempPath, plan.timeline, options.minTimeline);
     // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
-    await configureRestoredData(spec, tempPath, purpose);
-    const omittedSettings = await removeUnsupportedSettings(spec, tempPath, purpose);
+    const configuration = await configureRestoredData(spec, tempPath, purpose, record);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new RecoveryWalFeeder(archive, segments, paths.memberDirectory, account);
     const settings = [
@@ -228,7 +231,7 @@ async function restoreFromSource(
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
     // PostgreSQL takes an invalid record in the last segment for the end of the WAL.
     if (isReplayedToEnd) await checkArchivedRecords(archive, lsn, segments, signal);
-    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), invalidDatabases, omittedSettings };
+    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), invalidDatabases, configuration };
   };
   return await createDataDirectoryAtomically(spec, populateDirectory, signal);
 }

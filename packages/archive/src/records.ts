@@ -15,7 +15,9 @@ const backupId = matching(/^\w[\w.:-]*$/);
 /** A text that is shown in a terminal. */
 const label = matching(/^\P{Cc}*$/u);
 
-type RecordKind = 'owner' | 'backup' | 'position' | 'restore' | 'testRestore' | 'damage';
+const texts = z.record(z.string(), z.string());
+
+type RecordKind = 'owner' | 'backup' | 'position' | 'restore' | 'testRestore' | 'damage' | 'configuration';
 
 const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
   owner: z.looseObject({
@@ -54,10 +56,25 @@ const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
     history: z.array(z.looseObject({ timeline, endLsn: lsn, nextId: z.optional(matching(/^\w+$/)) })),
     atMs: timeMs,
     sinceLsn: lsn,
+    configuration: z.optional(count),
     writer: z.optional(z.looseObject({ directory: z.string(), fingerprint: z.string(), sequence: count })),
   }),
   restore: z.looseObject({ timeline, atMs: timeMs }),
   testRestore: z.looseObject({ atMs: z.nullable(timeMs), failure: z.optional(z.string()) }),
+  configuration: z.looseObject({
+    accessRules: z.nullable(z.string()),
+    postgres: z.record(z.string(), z.nullable(z.string())),
+    settings: texts,
+    adoptedSettings: texts,
+    durability: z.looseObject({
+      mode: z.enum(['quorum', 'async']),
+      acks: count,
+      whenAlone: z.enum(['continue', 'block']),
+      acksFrom: z.enum(['any-zone', 'other-zones']),
+      maxLossBytes: count,
+    }),
+    server: z.optional(z.looseObject({ postgres: texts, files: texts })),
+  }),
   damage: z.looseObject({ backupIds: z.array(z.string()), walNames: z.array(z.string()) }),
 };
 

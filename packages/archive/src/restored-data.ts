@@ -1,35 +1,50 @@
 // Prepares restored data for its purpose, and verifies it before any server starts on it.
 
 import { join } from 'node:path';
-import { formatErrorWithDetail, PostgresError, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterConfiguration,
+  chooseConfiguration,
+  planRestoredSettings,
+  type RecoveryPlan,
+  type RecoveryTarget,
+  type RestoredPostgresSettings,
+  type ServerConfiguration,
+} from '@understudy/core/archive';
+import {
+  findAlterSystemChanges,
+  formatErrorWithDetail,
+  PostgresError,
+  pick,
+  type SettingChanges,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { readIfExists, writeFileAtomically } from '@understudy/os';
 import {
   computeRecoverySettings,
   copySettingsFiles,
+  findConfigFileError,
+  findOriginalRules,
+  parseAccessRules,
   parseAutoConf,
-  readMemberConfiguration,
-  removeSettingLines,
-  renderDefaultsConf,
+  readServerConfiguration,
   type ServerSpec,
   withAutoConfChanges,
-  withoutAccessBlock,
+  writeUserConfigFiles,
 } from '@understudy/postgres/config';
 import { writeIsolatedServerSettings } from '@understudy/postgres/datadir';
-import { findUnsupportedSettings } from '@understudy/postgres/external';
 import { runSingleUser } from '@understudy/postgres/instance';
+import type { Archive } from './archive.ts';
 
-/**
- * The purpose of restored data. `originalDirectory` is the data directory of the original cluster's primary. Its
- * current configuration replaces that of the base backup, which may be old or come from a replica.
- */
+/** The purpose of restored data. */
 export type RestorePurpose =
-  /** The data replaces that of the original cluster. */
+  /** The data replaces that of the original cluster, and gets the configuration in its primary's data directory. */
   | { readonly kind: 'in-place'; readonly originalDirectory: string }
   /** The data becomes a cluster that runs beside the original, and must do nothing by itself. */
-  | { readonly kind: 'fork'; readonly originalDirectory: string }
+  | { readonly kind: 'fork' }
   /** The data becomes another cluster, and the original may or may not exist. */
   | { readonly kind: 'new-cluster' };
 
+const AUTO_CONF = 'postgresql.auto.conf';
 const DEFAULTS_FILE = 'understudy-defaults.conf';
 
 /**
@@ -37,8 +52,7 @@ const DEFAULTS_FILE = 'understudy-defaults.conf';
  * inherited archive_command would write a foreign timeline into the original's repository. Schedulers such as those of
  * pg_cron and TimescaleDB are background workers, so without worker slots none of them starts, whatever its name is.
  */
-const OVERRIDES: Readonly<Record<RestorePurpose['kind'], Readonly<Record<string, string>>>> = {
-  'in-place': {},
+const OVERRIDES: Readonly<Record<'new-cluster' | 'fork', Readonly<Record<string, string>>>> = {
   'new-cluster': { archive_mode: 'off' },
   fork: { archive_mode: 'off', max_worker_processes: '0' },
 };
@@ -52,69 +66,80 @@ export const TURNED_OFF_NOTES: Readonly<Record<RestorePurpose['kind'], string>> 
   fork: 'schedulers such as pg_cron, all other background workers (max_worker_processes), subscriptions and archiving are off in this fork',
 };
 
-/** Writes the configuration with which the data in `directory` is recovered and then started. */
+/** The configuration that a new cluster takes over from an archive. */
+export interface RestoredConfiguration extends Omit<RestoredPostgresSettings, 'values'> {
+  readonly accessRules: string | null;
+  readonly postgres: SettingChanges;
+  /** Null if the archive has no record of the moment. The other fields are then from the base backup's files. */
+  readonly record: ConfigurationRecord | null;
+  /** Set if PostgreSQL has rejected the record's files, so that those of the base backup are used. */
+  readonly fileError: string | null;
+}
+
+export interface ConfigurationRecord extends ClusterConfiguration {
+  /** True if the archive has lost a record that may have replaced this one. */
+  readonly mayBeOutdated: boolean;
+}
+
+/** Returns null if the archive has no record that old. Throws `ArchiveError`. */
+export async function readConfigurationRecord(
+  archive: Archive,
+  target: RecoveryTarget,
+  plan: RecoveryPlan,
+): Promise<ConfigurationRecord | null> {
+  const newestSequence = (await archive.readPosition())?.configuration;
+  const chosen = chooseConfiguration(await archive.listConfigurations(), newestSequence, target, plan);
+  return chosen && { ...(await archive.readConfiguration(chosen.object)), mayBeOutdated: chosen.mayBeOutdated };
+}
+
+/**
+ * Writes the configuration with which the unpacked base backup in `directory` is recovered and then started. Returns
+ * null for a restore in place, which keeps the present configuration. Throws `bad-access-rules`.
+ */
 export async function configureRestoredData(
   spec: ServerSpec,
   directory: string,
   purpose: RestorePurpose,
-): Promise<void> {
+  record: ConfigurationRecord | null,
+): Promise<RestoredConfiguration | null> {
+  const read = (name: string): Promise<string> => readIfExists(join(directory, name));
   const write = (name: string, text: string): Promise<void> =>
     writeFileAtomically(spec.account, join(directory, name), text);
-  const original = purpose.kind === 'new-cluster' ? null : purpose.originalDirectory;
-  if (original !== null) await copySettingsFiles(spec.account, original, directory);
-  await writeIsolatedServerSettings(spec, directory);
-  const originalDefaults = original === null ? '' : await readIfExists(join(original, DEFAULTS_FILE));
-  if (purpose.kind === 'in-place') return await write(DEFAULTS_FILE, originalDefaults);
-  if (purpose.kind === 'fork') {
-    // The access rules are in the original's cluster state, and the fork's router would not know them.
-    const hba = await readIfExists(join(directory, 'pg_hba.conf'));
-    if (hba !== withoutAccessBlock(hba)) await write('pg_hba.conf', withoutAccessBlock(hba));
-    // The fork's agents rewrite the defaults file from the fork's own configuration, so the original's `postgres:`
-    // settings go into user.conf.
-    const builtIn = new Set(renderDefaultsConf({ ...spec.settings, operatorSettings: {} }).split('\n'));
-    // A fork has none of the original's slots, and its limit for them follows its own disk.
-    const inherited = originalDefaults
-      .split('\n')
-      .filter(line => !builtIn.has(line) && !line.startsWith('max_slot_wal_keep_size'));
-    const userConf = await readIfExists(join(directory, 'user.conf'));
-    await write(
-      'user.conf',
-      ['# Settings of the cluster that this one is a fork of.', ...inherited, userConf].join('\n'),
-    );
+  if (purpose.kind === 'in-place') {
+    await copySettingsFiles(spec.account, purpose.originalDirectory, directory);
+    await writeIsolatedServerSettings(spec, directory);
+    await write(DEFAULTS_FILE, await readIfExists(join(purpose.originalDirectory, DEFAULTS_FILE)));
+    return null;
   }
+  const accessRules = record ? record.accessRules : findOriginalRules(await read('pg_hba.conf'));
+  if (accessRules !== null) parseAccessRules(accessRules);
+  const shared = record?.postgres ?? findAlterSystemChanges({}, parseAutoConf(await read(AUTO_CONF)));
+  const ofBackup = await readServerConfiguration(directory, shared);
   const overrides = OVERRIDES[purpose.kind];
-  const autoConf = await readIfExists(join(directory, 'postgresql.auto.conf'));
-  const lines = Object.entries(overrides).map(([name, value]) => `${name} = '${value}'\n`);
-  await write(
-    'postgresql.auto.conf',
-    `${removeSettingLines(autoConf, new Set(Object.keys(overrides)))}\n${lines.join('')}`,
-  );
+  const install = async ({ postgres, files }: ServerConfiguration): Promise<RestoredPostgresSettings> => {
+    await writeUserConfigFiles(spec, directory, { ...ofBackup.files, ...files });
+    await writeIsolatedServerSettings(spec, directory);
+    // These files have overridden `postgres:`, but would not override a shared setting.
+    const overridden = parseAutoConf(`${await read('user.conf')}\n${await read(AUTO_CONF)}`);
+    const machine = omit(postgres, overridden);
+    const planned = planRestoredSettings({ shared, machine }, spec.settings.operatorSettings);
+    await write(AUTO_CONF, withAutoConfChanges(await read(AUTO_CONF), { ...planned.values, ...overrides }));
+    return { ...planned, values: omit(planned.values, overrides) };
+  };
+  let settings = await install(record?.server ?? ofBackup);
+  // The archiver records an edit whether or not the server has accepted it.
+  const fileError = record?.server ? await findConfigFileError(spec, directory) : null;
+  if (fileError !== null)
+    settings = await install({
+      ...record!.server!,
+      files: pick(record!.server!.files, 'pg_hba.conf', 'pg_ident.conf'),
+    });
+  const { values: postgres, ...names } = settings;
+  return { ...names, accessRules, postgres, record, fileError };
 }
 
-/**
- * Removes from a fork's files what only the original's major version supports, and returns the reasons as clauses.
- * Within one version nothing is removed, because the data may need a library that is missing here.
- */
-export async function removeUnsupportedSettings(
-  spec: ServerSpec,
-  directory: string,
-  purpose: RestorePurpose,
-): Promise<readonly string[]> {
-  if (purpose.kind !== 'fork') return [];
-  const originalMajor = Number(await readIfExists(join(purpose.originalDirectory, 'PG_VERSION')));
-  if (!originalMajor || originalMajor === spec.provider.version.major) return [];
-  const { dynamic_library_path = '$libdir' } = (await readMemberConfiguration(directory)).settings;
-  const reasons = new Set<string>();
-  for (const name of ['postgresql.conf', 'user.conf', 'postgresql.auto.conf']) {
-    const text = await readIfExists(join(directory, name));
-    const settings = parseAutoConf(removeSettingLines(text, new Set(['include', 'include_if_exists', 'include_dir'])));
-    const unsupported = await findUnsupportedSettings(spec, { ...settings, dynamic_library_path });
-    const changes = Object.fromEntries(unsupported.map(each => [each.name, each.replacement]));
-    await writeFileAtomically(spec.account, join(directory, name), withAutoConfChanges(text, changes));
-    for (const { reason } of unsupported) reasons.add(reason);
-  }
-  return [...reasons];
-}
+const omit = <Value>(values: Readonly<Record<string, Value>>, other: object): Record<string, Value> =>
+  Object.fromEntries(Object.entries(values).filter(([name]) => !Object.hasOwn(other, name)));
 
 /**
  * Runs SQL on recovered data while no server runs on it, and returns the values of the result rows. `database` is null

@@ -7,7 +7,13 @@ export { planFileRepairs } from './config/file-repairs.ts';
 export { findMissingLibraries, listLibraryFiles } from './config/libraries.ts';
 export { withManagedHbaRules } from './config/managed-hba.ts';
 export { readMemberConfiguration, removeSavedConfiguration, saveConfiguration } from './config/member-configuration.ts';
-export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';
+export {
+  digestOtherLines,
+  findOriginalRules,
+  hasIgnoredEdits,
+  withAccessBlock,
+  withoutAccessBlock,
+} from './config/member-hba.ts';
 export { parseAccessRules } from './config/parse-access-rules.ts';
 export { readPassfile } from './config/passfile.ts';
 export { computeRecoverySettings, readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
@@ -26,4 +32,5 @@ export { findSettingDeviations } from './config/settings-in-force.ts';
 export { type SettingsReport } from './config/settings-report.ts';
 export { type ServerSpec, superuserEndpointOfMember } from './config/spec.ts';
 export { toSynchronousStandbyNames } from './config/synchronous-names.ts';
+export { findConfigFileError, readServerConfiguration, writeUserConfigFiles } from './config/user-config-files.ts';
 export { hasLocale, listReloadableSettings, validateSettings } from './config/validate.ts';

@@ -12,6 +12,7 @@ export {
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
+export * from './configuration.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export * from './position.ts';

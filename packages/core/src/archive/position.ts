@@ -14,6 +14,8 @@ export interface ArchivedPosition extends WalPosition {
   readonly atMs: number;
   /** The archived WAL is contiguous from this LSN up to `lsn`. */
   readonly sinceLsn: Lsn;
+  /** The number of the newest record of the configuration. Absent if an earlier version wrote the position. */
+  readonly configuration?: number;
   /** Absent if the cluster runs on several machines. */
   readonly writer?: ArchiveWriter;
 }

@@ -115,7 +115,12 @@ export const ERROR_CATALOG = {
   'no-cluster': {
     message: 'There is no cluster in {path}.',
     action:
-      'Pass the directory of your cluster with --data (on several machines, `data` in member.yaml), or create one with `understudy up`.',
+      'Pass the directory of your cluster with --data (on several machines, `data` in member.yaml), or create one with `understudy up`. `understudy up --from ARCHIVE` restores a lost cluster.',
+    exit: 'error',
+  },
+  'cluster-lost': {
+    message: 'There is no cluster in {path}, but {archive} has the archive of the cluster {owner}.',
+    action: 'To restore that cluster, {how}. If it still exists, pass its directory with --data.',
     exit: 'error',
   },
   'bad-option': { message: '{option}: {why}.', action: 'See `understudy {command} --help`.', exit: 'usage' },
@@ -480,7 +485,8 @@ export const ERROR_CATALOG = {
   },
   'archive-foreign': {
     message: '{path} is the archive of another cluster ({owner}).',
-    action: 'Choose another location for this cluster with --backups-to. Nothing was touched.',
+    action:
+      'If that cluster is lost and you want its data, {how}. A cluster with other data needs only another location in `backups.to`. Nothing was touched.',
     exit: 'refused',
   },
   'archive-refused': {

@@ -40,4 +40,5 @@ export * from './timeline.ts';
 export * from './wording/event-list.ts';
 export * from './wording/plural.ts';
 export * from './wording/primary-change.ts';
+export * from './wording/shell.ts';
 export * from './wording/synchronous-standbys.ts';

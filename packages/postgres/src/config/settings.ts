@@ -208,6 +208,9 @@ export const HOT_STANDBY_DEFAULTS = { max_connections: '200', max_wal_senders: '
  */
 export const INHERITED_SETTINGS_FILE = 'understudy-inherited.conf';
 
+/** In understudy-defaults.conf, also of earlier versions, the operator's settings follow this one. */
+export const LAST_DEFAULT_SETTING = 'log_min_messages';
+
 /**
  * Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's
  * cluster-wide settings.
@@ -237,7 +240,7 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
       ['log_line_prefix', '%m [%p] %q%u@%d '],
       ['log_checkpoints', 'off'],
-      ['log_min_messages', 'warning'],
+      [LAST_DEFAULT_SETTING, 'warning'],
       ...Object.entries(settings.operatorSettings),
     ],
   );

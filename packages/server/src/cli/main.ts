@@ -38,7 +38,11 @@ export async function runCommandLine(
     if (error instanceof CommanderError && error.exitCode === 0) return EXIT_CODES.ok;
     // No command was given, and commander has already printed the help.
     if (error instanceof CommanderError && error.code === 'commander.help') return EXIT_CODES.usage;
-    const failure = error instanceof CommanderError ? toUsageError(error, argv, program) : error;
+    let failure = error instanceof CommanderError ? toUsageError(error, argv, program) : error;
+    if (failure instanceof UnderstudyError && failure.code === 'no-cluster') {
+      const { explainMissingCluster } = await import('./client/lost-cluster.ts');
+      failure = await explainMissingCluster(failure, context, findFlagValue(argv, '--config'));
+    }
     return reportFailure(failure, context.terminal, wantsJson(argv));
   }
 }

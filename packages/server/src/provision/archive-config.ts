@@ -13,6 +13,7 @@ import {
   type MemberReport,
   type MemberSpec,
   parseDuration,
+  quoteForShell,
   type Settings,
   type Store,
   UnderstudyError,
@@ -21,6 +22,7 @@ import type { TlsFilePaths } from '@understudy/postgres/client';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import type { ServiceSettings } from '../settings/service.ts';
 
 /** The value of `backups.to` that disables the archive, and of `backups.keyFile` that disables encryption. */
 const DISABLED = 'none';
@@ -73,12 +75,32 @@ export async function markArchiveNonEmpty(store: Store, { to }: ArchiveStatus): 
     await store.compareAndSwap(revision, { ...state, archive: { ...archive, begun: true } });
 }
 
+/** How a cluster is installed, which decides how it is restored. */
+export type ClusterForm = 'one-machine' | 'machines' | 'kubernetes';
+
+/** Returns the form of the cluster that a member with these settings belongs to. */
+export const getMemberForm = ({ statefulSets }: Pick<ServiceSettings, 'statefulSets'>): ClusterForm =>
+  statefulSets ? 'kubernetes' : 'machines';
+
+/** Returns the instruction for making a cluster from the archive at `address`, as a clause. */
+export function describeHowToRestore(address: string, form: ClusterForm): string {
+  const from = `--from ${quoteForShell(address)}`;
+  const first = 'set `backups.to` to a new location, because a restored cluster needs an archive of its own, and';
+  if (form === 'one-machine') return `${first} run \`understudy up ${from}\``;
+  if (form === 'kubernetes') return `${first} install the chart with \`restore: { from: "${address}" }\``;
+  return `${first} add \`restore: { from: "${address}", by: n1 }\` to each member's file, as \`understudy init ${from}\` does`;
+}
+
+export function foreignArchiveError(address: string, owner: string, form: ClusterForm): UnderstudyError {
+  return new UnderstudyError('archive-foreign', { path: address, owner, how: describeHowToRestore(address, form) });
+}
+
 /**
- * Throws `archive-foreign` if the archive belongs to another cluster, and `archive-key` if the key file cannot be used
- * for it. If the storage is unreachable, the check passes, and the archiver reports the problem later.
+ * Returns the name of the cluster whose archive is at this place, unless that is the given cluster. Returns null if the
+ * storage is unreachable; the archiver reports that later. Throws `archive-key` if the key file cannot be used for it.
  */
-export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec | undefined): Promise<void> {
-  if (!archive?.to) return;
+export async function findOtherArchiveOwner(archive: ArchiveSpec | undefined): Promise<string | null> {
+  if (!archive?.to) return null;
   const { to: path, keyFile = null } = archive;
   const existingArchive = await openArchiveStorage(path, keyFile, { stallTimeoutMs: OWNER_CHECK_STALL_TIMEOUT_MS })
     .then(storage => Archive.openIfExists(storage))
@@ -86,8 +108,16 @@ export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec |
       if (!(error instanceof ArchiveError && error.code === 'archive-key')) return null;
       throw new UnderstudyError('archive-key', { path, why: error.message }, { cause: error });
     });
-  if (existingArchive && existingArchive.owner.id !== archive.id)
-    throw new UnderstudyError('archive-foreign', { path, owner: existingArchive.owner.cluster });
+  return existingArchive && existingArchive.owner.id !== archive.id ? existingArchive.owner.cluster : null;
+}
+
+/** Throws `archive-foreign` if {@link findOtherArchiveOwner} finds one. */
+export async function assertArchiveNotOwnedByOtherCluster(
+  archive: ArchiveSpec | undefined,
+  form: ClusterForm = 'one-machine',
+): Promise<void> {
+  const owner = await findOtherArchiveOwner(archive);
+  if (owner !== null) throw foreignArchiveError(archive!.to!, owner, form);
 }
 
 /**

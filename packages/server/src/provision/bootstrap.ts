@@ -4,7 +4,7 @@
 import { randomUUID } from 'node:crypto';
 import type { AgentOptions } from '@understudy/agent';
 import { prepareServerSpec } from '@understudy/agent';
-import { estimateRestoreBytes } from '@understudy/archive';
+import { estimateRestoreBytes, type RestoredConfiguration } from '@understudy/archive';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import type { InstallationNeeds } from '@understudy/core/import';
 import { isConnectionUrl } from '@understudy/core/routing';
@@ -23,13 +23,21 @@ import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec, resolveKeyFile } from './archive-config.ts';
+import {
+  assertArchiveNotOwnedByOtherCluster,
+  describeHowToRestore,
+  findOtherArchiveOwner,
+  getMemberForm,
+  resolveArchiveSpec,
+  resolveKeyFile,
+} from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { findResumableCopy } from './import-cleanup.ts';
 import { importIntoMember } from './import-member.ts';
 import { buildMemberSpec, withMemberUpserted } from './membership.ts';
 import type { BootstrapPlan } from './open-store.ts';
 import { formatDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
+import { withRestoredConfiguration } from './restored-configuration.ts';
 import { initialStandbyClusterState } from './standby-source.ts';
 
 interface MemberResources extends PostgresInstallation {
@@ -72,6 +80,16 @@ export async function planBootstrap(
       },
     };
   const initdb = restore === null && settings.standby.of === null;
+  const archive = initdb ? resolveArchiveSpec(undefined, settings) : undefined;
+  // A member that joins an existing cluster must start even with a wrong key.
+  const owner = await findOtherArchiveOwner(archive).catch((error: Error) => error);
+  if (owner instanceof Error)
+    return { kind: 'wait', reason: `etcd has no cluster, and ${name} creates none. ${owner.message}` };
+  if (owner !== null)
+    return {
+      kind: 'wait',
+      reason: `etcd has no cluster, and ${name} creates no empty one, because \`backups.to\` has the archive of the cluster ${owner}. If no member has its data any more, ${describeHowToRestore(archive!.to!, getMemberForm(config))}`,
+    };
   if (initdb && initialMembers === null)
     return {
       kind: 'wait',
@@ -85,13 +103,13 @@ export async function planBootstrap(
       ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
       ...initialStandbyClusterState(settings),
     };
-    const systemId = restore && (await restoreData(config, restore, resources, onProgress, signal));
+    const restored = restore && (await restoreData(config, restore, resources, onProgress, signal));
     const state = withMemberUpserted(
       {
-        ...empty,
+        ...withRestoredConfiguration(empty, restored?.configuration, config),
         id: randomUUID(),
         creation,
-        systemId,
+        systemId: restored?.systemId ?? null,
         ...(restore && !isConnectionUrl(restore.from) && { collations: {} }),
         secretsGeneration: (await readSecretGenerations(config.secretsPath)).generation,
       },
@@ -106,8 +124,8 @@ export async function planBootstrap(
 }
 
 /**
- * Restores the member's data directory from the archive or the running server, and returns its system identifier.
- * Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or `moment-unreachable`.
+ * Restores the member's data directory from the archive or the running server, and returns its system identifier and
+ * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or `moment-unreachable`.
  */
 async function restoreData(
   config: ServiceSettings,
@@ -115,8 +133,8 @@ async function restoreData(
   { paths, agent, provider, account }: MemberResources,
   onProgress: (activity: string) => void,
   signal: AbortSignal,
-): Promise<string> {
-  await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings));
+): Promise<{ readonly systemId: string; readonly configuration: RestoredConfiguration | null }> {
+  await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings), getMemberForm(config));
   const keyFile = resolveKeyFile(undefined, config.settings.backups.keyFile);
   const origin = isConnectionUrl(from)
     ? null
@@ -133,10 +151,12 @@ async function restoreData(
   const progress: ProgressListener = ({ state, message }) => {
     if (state !== 'progress') onProgress(message.replace(/\.$/, ''));
   };
+  let configuration: RestoredConfiguration | null = null;
   if (origin?.kind === 'archive') {
     const spec = await prepareSpec();
     await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
-    await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal });
+    configuration = (await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal }))!
+      .configuration;
   } else await importIntoMember(config, from, prepareSpec, { progress, paths, signal });
-  return (await readControlFile(dataDirectory)).systemId;
+  return { systemId: (await readControlFile(dataDirectory)).systemId, configuration };
 }

@@ -31,6 +31,7 @@ import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
 import { type ImportContext, importExternalServer } from './import-server.ts';
+import { listConfigurationWarnings, NOT_RESTORED_NOTE } from './restored-configuration.ts';
 
 /**
  * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
@@ -211,6 +212,13 @@ export async function restoreFromOrigin(
       state: 'done',
       message: `data restored: ${describeRecoveredData(recovered)}; ${TURNED_OFF_NOTES[purpose.kind]}`,
     });
+    if (recovered.configuration) {
+      const step = { kind: 'step', step: 'restore' } as const;
+      const warnings = listConfigurationWarnings(recovered.configuration);
+      const restored = warnings.length === 0 ? 'the access rules and settings are those of that moment; ' : '';
+      progress({ ...step, state: 'done', message: `${restored}${NOT_RESTORED_NOTE}` });
+      for (const message of warnings) progress({ ...step, state: 'warning', message });
+    }
     return recovered;
   } catch (error) {
     progress({ kind: 'step', step: 'restore', state: 'failed', message });
@@ -294,14 +302,12 @@ export function describeTransaction({ xid, atMs, microseconds }: TransactionReco
 /** Returns what the user must know before relying on the restored data, as sentences without the final period. */
 export function listRestoreWarnings({
   invalidDatabases,
-  omittedSettings,
   backupFailures,
   backupId,
   clockStep,
   lsn,
 }: RecoveryStopPoint): readonly string[] {
   const warnings = invalidDatabases.map(describeInvalidDatabase);
-  if (omittedSettings.length > 0) warnings.push(describeOmittedSettings(omittedSettings));
   if (backupFailures.length > 0)
     warnings.push(`THE OLDER BASE BACKUP ${backupId} WAS USED, because ${backupFailures.join('; ')}`);
   if (clockStep !== null)

@@ -63,6 +63,7 @@ import {
   restoreFromOrigin,
 } from './origin.ts';
 import { removeStagedRestore } from './restore.ts';
+import { withRestoredConfiguration } from './restored-configuration.ts';
 import {
   initialStandbyClusterState,
   readStandbySourceAndSecrets,
@@ -319,7 +320,11 @@ async function createOrResumeCluster(
     paths.state,
     createsDatabase
       ? withFirstPrimary({ ...state, creation }, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
-      : { ...state, systemId, ...(origin?.kind === 'archive' && { collations: {} }) },
+      : withRestoredConfiguration(
+          { ...state, systemId, ...(origin?.kind === 'archive' && { collations: {} }) },
+          recoveryOutcome?.configuration,
+          loadedSettings,
+        ),
   );
   rmSync(paths.copyMarker, { force: true });
   return { store, secrets, ports, isNewCluster, recoveryOutcome };

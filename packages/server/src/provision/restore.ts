@@ -36,7 +36,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import { beginDataSwap, commitDataSwap, finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
-import { resolveKeyFile } from './archive-config.ts';
+import { foreignArchiveError, resolveKeyFile } from './archive-config.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
 import {
   describeRecoveryTarget,
@@ -117,8 +117,7 @@ async function useClusterArchive(
   await translateArchiveErrors(from, async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from, keyFile));
     if (archive === null) return;
-    if (archive.owner.id !== state.archive?.id)
-      throw new UnderstudyError('archive-foreign', { path: from, owner: archive.owner.cluster });
+    if (archive.owner.id !== state.archive?.id) throw foreignArchiveError(from, archive.owner.cluster, 'one-machine');
     await use(archive);
   });
   return { state, from, keyFile };
@@ -297,10 +296,10 @@ const stagingDirectory = ({ paths, state }: RestorePlan): string =>
   join(paths.restoreStaging, primaryOrFirstMember(state).id);
 
 /**
- * Returns the data directory whose configuration a restore or a fork takes over: the primary's, or that of this
- * machine's member if the primary runs elsewhere.
+ * Returns the data directory whose configuration a restore keeps: the primary's, or that of this machine's member if
+ * the primary runs elsewhere.
  */
-export function primaryDataDirectory(paths: ClusterPaths, state: ClusterState): string {
+function primaryDataDirectory(paths: ClusterPaths, state: ClusterState): string {
   const primary = primaryOrFirstMember(state).id;
   const local = [primary, ...Object.keys(state.members)].find(id => existsSync(memberDirectory(paths, id)));
   return memberPaths(memberDirectory(paths, local ?? primary)).dataDirectory;

@@ -3,6 +3,7 @@
 
 import { X509Certificate } from 'node:crypto';
 import type { AgentOptions } from '@understudy/agent';
+import { getClusterConfiguration } from '@understudy/core/archive';
 import {
   type ClusterState,
   groupByVersion,
@@ -644,6 +645,10 @@ export class Supervisor {
     this.#archiver?.setServers({
       ...selectServersToArchiveFrom(state, this.#view.reports(), localMember),
       ...(localMember !== null && { state }),
+      configuration: getClusterConfiguration(state),
+      primaryDataDirectory: state.rule
+        ? memberPaths(memberDirectory(paths, state.rule.primary)).dataDirectory
+        : undefined,
     });
   }
 

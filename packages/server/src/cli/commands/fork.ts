@@ -9,7 +9,7 @@ import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { listPortsOfOtherClusters } from '../../cluster-dir/registry.ts';
-import { planRestore, planRestoreToLatest, primaryDataDirectory } from '../../provision/restore.ts';
+import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
@@ -66,7 +66,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     formatRecoveryTarget(target),
     ...(options.backup === undefined ? [] : ['--backup', options.backup]),
     '--fork-of',
-    primaryDataDirectory(paths, state),
+    paths.root,
     ...(await buildBinaryArgs(paths, origin.major)),
   ];
   const json = options.json ?? false;

@@ -62,6 +62,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (before !== undefined) requireDropTable(before);
+  if (member && !isMemberOfMultiMachineCluster(paths)) throw new UnderstudyError('no-cluster', { path: paths.root });
   if (member) await requireMemberCanRestore(member);
   for (const warning of await describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
   const needsYes = !options.yes && !options.dryRun && !options.json && context.confirm === null;

@@ -162,6 +162,6 @@ async function parseDataOrigin(
     keyFile: resolveKeyFile(undefined, namedKeyFile),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
     backupId: backup,
-    ...(forkOf && { purpose: { kind: 'fork', originalDirectory: forkOf } }),
+    ...(forkOf && { purpose: { kind: 'fork' } }),
   };
 }

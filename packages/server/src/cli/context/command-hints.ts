@@ -2,6 +2,7 @@
 // hint to use the program name and the --data or --url flag that the user typed, so that the user can copy and run it.
 
 import { sep } from 'node:path';
+import { quoteForShell } from '@understudy/core/cluster';
 
 /** How the user invoked this program. */
 export interface CliInvocation {
@@ -49,15 +50,11 @@ const LOCAL_COMMANDS = /^(up|down|destroy|logs|restore|fork|cluster finish-impor
  */
 export function formatCommand({ program, dataDirectory, url, ca }: CliInvocation, command: string): string {
   const values = url && !LOCAL_COMMANDS.test(command) ? { url, ca } : { data: dataDirectory };
-  const flags = Object.entries(values).flatMap(([flag, value]) => (value ? [`--${flag} ${quote(value)}`] : []));
+  const flags = Object.entries(values).flatMap(([flag, value]) => (value ? [`--${flag} ${quoteForShell(value)}`] : []));
   if (flags.length === 0 || COMMANDS_WITHOUT_DATA_FLAG.test(command) || /--(data|url|help)\b/.test(command))
     return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z][a-z-]*(?: |$))+)(.*)$/s.exec(command) ?? [];
   return `${program} ${[name.trim(), ...flags, rest].filter(part => part !== '').join(' ')}`;
-}
-
-function quote(value: string): string {
-  return /^[\w./~:@%+-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
 }
 
 /** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */

@@ -3,7 +3,7 @@
 import { ArchiveError, probeArchiveStorage } from '@understudy/archive';
 import { existsSync } from '@understudy/os/fs';
 import { EmbeddedStore } from '@understudy/store';
-import { resolveKeyFile } from '../../provision/archive-config.ts';
+import { describeHowToRestore, findOtherArchiveOwner, resolveKeyFile } from '../../provision/archive-config.ts';
 import { type DoctorCheck, failedResult, passedResult } from './check.ts';
 
 /**
@@ -20,6 +20,15 @@ export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, clus
   try {
     const keyFile = resolveKeyFile(stored, loadedSettings.settings.backups.keyFile);
     const displayName = await probeArchiveStorage(archiveLocation, keyFile);
+    const owner = existsSync(cluster.paths.marker)
+      ? null
+      : await findOtherArchiveOwner({ id: '', to: archiveLocation, ...(keyFile && { keyFile }) });
+    if (owner !== null)
+      return failedResult(
+        'archive',
+        `there is no cluster here, but \`backups.to\` has the archive of the cluster ${owner}`,
+        `To restore that cluster, ${describeHowToRestore(archiveLocation, 'one-machine')}.`,
+      );
     return passedResult('archive', `${displayName} can be written to${keyFile ? `, encrypted with ${keyFile}` : ''}`);
   } catch (error) {
     const isKeyError = error instanceof ArchiveError && error.code === 'archive-key';

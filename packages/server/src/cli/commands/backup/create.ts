@@ -1,6 +1,7 @@
 // `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
 import { Archive, addBackupToArchive, createSingleBackup, openArchiveStorage } from '@understudy/archive';
+import { getClusterConfiguration } from '@understudy/core/archive';
 import {
   type CopyProgress,
   EXIT_CODES,
@@ -37,7 +38,7 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
   const client = await connectToApi(context, options, 'backup');
   const { cluster, primary } = await client.status();
   const url = new URL(await client.connectionUrl('agent'));
-  const { address, isClusterArchive, keyFile } = await resolveBackupLocation(context, options, options.into);
+  const { address, isClusterArchive, keyFile, state } = await resolveBackupLocation(context, options, options.into);
   const name = `${cluster}-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}`;
   const destination = isClusterArchive ? address : joinAddress(address, name);
   const path = displayAddress(destination);
@@ -73,7 +74,12 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
   };
   const record = await (archive
     ? addBackupToArchive(archive, { id, endpoint }, onProgress)
-    : createSingleBackup(await openArchiveStorage(destination, keyFile), cluster, { id, endpoint }, onProgress)
+    : createSingleBackup(
+        await openArchiveStorage(destination, keyFile),
+        cluster,
+        { id, endpoint, ...(state && { configuration: getClusterConfiguration(state) }) },
+        onProgress,
+      )
   ).catch((error: Error) => {
     throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error) }, { cause: error });
   });

@@ -1,15 +1,16 @@
 // Finds the archives that the `backup` subcommands work on.
 
 import { Archive, openArchiveStorage } from '@understudy/archive';
-import { type ArchiveSpec, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
 import { existsSync, stat } from '@understudy/os/fs';
 import { EmbeddedStore } from '@understudy/store';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
-import { resolveKeyFile } from '../../../provision/archive-config.ts';
+import { resolveArchiveSpec, resolveKeyFile } from '../../../provision/archive-config.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
+import { loadCommandSettings } from '../../../settings/load.ts';
 import { findProjectDirectory } from '../../../settings/project.ts';
-import { findLocalCluster } from '../../client/target.ts';
+import { findLocalCluster, findRemoteUrl } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { findNamedKeyFile } from '../../options/key-file.ts';
 import { resolveArchiveUrlOrPath } from '../../options/recovery-target.ts';
@@ -23,35 +24,38 @@ export interface BackupLocation {
   readonly isClusterArchive: boolean;
   /** The path of the key file, or null. */
   readonly keyFile: string | null;
+  /** The state of the cluster in this machine's directory, or null if there is none or a URL names the cluster. */
+  readonly state: ClusterState | null;
 }
 
 /**
  * Returns the location that the user has named. The default is the archive of the local cluster, whether that runs or
- * not. For a cluster that has no archive or is addressed by its URL, the default is `./understudy-backups`.
+ * not, and without a cluster the one that the configuration names. For a cluster that has no archive or is addressed by
+ * its URL, the default is `./understudy-backups`.
  */
 export async function resolveBackupLocation(
   context: CommandContext,
   options: CommonCliOptions,
   named: string | undefined,
 ): Promise<BackupLocation> {
-  const stored = await findClusterArchive(context, options);
-  const clusterArchive = stored?.to;
-  const keyFile = resolveKeyFile(stored, await findNamedKeyFile(context, 'backup', options));
+  const isRemote = findRemoteUrl(context, options) !== undefined;
+  const paths = isRemote ? null : (await findLocalCluster(context, options, 'backup')).paths;
+  const state =
+    paths && (existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths));
+  const clusterArchive = state?.archive?.to;
+  const configured = paths && !state ? await findConfiguredArchive(context) : null;
+  if (paths && options.data !== undefined && !existsSync(paths.root) && (named ?? configured) === null)
+    throw new UnderstudyError('no-cluster', { path: paths.root });
   const base = named === undefined ? await findProjectDirectory(context.cwd) : context.cwd;
-  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? DEFAULT_BACKUP_DIRECTORY, base);
-  return { address, isClusterArchive: address === clusterArchive, keyFile };
+  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? configured ?? DEFAULT_BACKUP_DIRECTORY, base);
+  const keyFile = resolveKeyFile(state?.archive, await findNamedKeyFile(context, 'backup', options));
+  return { address, isClusterArchive: address === clusterArchive, keyFile, state };
 }
 
-async function findClusterArchive(
-  context: CommandContext,
-  options: CommonCliOptions,
-): Promise<ArchiveSpec | undefined> {
-  if (options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL'])) return undefined;
-  const { paths } = await findLocalCluster(context, options, 'backup');
-  if (options.data !== undefined && !existsSync(paths.root))
-    throw new UnderstudyError('no-cluster', { path: paths.root });
-  const state = existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths);
-  return state?.archive;
+async function findConfiguredArchive(context: CommandContext): Promise<string | null> {
+  // `findLocalCluster` has warned of an invalid file.
+  const config = await loadCommandSettings(context, 'backup').catch(() => null);
+  return (config && resolveArchiveSpec(undefined, config.settings)?.to) ?? null;
 }
 
 /** Returns the address of the folder `name` at `address`, with the same options if that is a bucket. */
