@@ -101,6 +101,7 @@ const MAX_LISTING_ATTEMPTS = 10;
 const POSITION_FILE = 'position.json';
 const VERIFICATION_FILE = 'proof.json';
 const DAMAGE_FILE = 'damage.json';
+const STANDALONE_FILE = 'standalone.json';
 
 /** The damage that reading the archive's objects has revealed, and that a listing does not show. */
 export interface DamageRecord {
@@ -115,6 +116,8 @@ export interface BackupInventory {
   readonly unreadableIds: readonly string[];
   /** The backups that lack a chunk or their manifest. */
   readonly incompleteIds: readonly string[];
+  /** See `ArchiveListing.standaloneBackups`. */
+  readonly standaloneIds: readonly string[];
 }
 
 /** The outcome of the test restores so far. */
@@ -351,7 +354,17 @@ export class Archive {
     const incomplete = records.filter(
       ({ id, pieces }) => !withManifest.has(id) || pieces.some(name => !listed.has(name)),
     );
-    return { records, unreadableIds: unreadableIds.sort(), incompleteIds: incomplete.map(({ id }) => id) };
+    return {
+      records,
+      unreadableIds: unreadableIds.sort(),
+      incompleteIds: incomplete.map(({ id }) => id),
+      standaloneIds: names.filter(name => name.endsWith(`/${STANDALONE_FILE}`)).map(backupIdFromName),
+    };
+  }
+
+  /** Records that the WAL after this backup is deleted on purpose. */
+  async markStandalone(id: string): Promise<void> {
+    await this.storage.replace(`base/${id}/${STANDALONE_FILE}`, toJson({}));
   }
 
   /**
@@ -425,8 +438,10 @@ export class Archive {
   async readListing(): Promise<ArchiveListing> {
     // Read the position first, so that the listings below include all WAL up to that position.
     const history = await this.readTimelinesAndPosition();
-    const [backups, wal] = await Promise.all([this.listBackups(), this.listWal(null)]);
-    return { ...history, backups: backups.map(toArchivedBackup), wal };
+    const [{ records, standaloneIds }, wal] = await Promise.all([this.readBackupInventory(), this.listWal(null)]);
+    const select = (isStandalone: boolean): ArchivedBackup[] =>
+      records.filter(({ id }) => standaloneIds.includes(id) === isStandalone).map(toArchivedBackup);
+    return { ...history, backups: select(false), standaloneBackups: select(true), wal };
   }
 
   async readTimelinesAndPosition(): Promise<ArchivedHistory> {

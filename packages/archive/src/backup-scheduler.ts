@@ -11,6 +11,7 @@ import {
   isBackupDue,
   isPeriodicWorkDue,
   mayBeRunningElsewhere,
+  type RetentionPolicy,
 } from '@understudy/core/archive';
 import {
   type CopyProgress,
@@ -44,7 +45,7 @@ const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 const TEST_RESTORE_RETRY_MS = 3_600_000;
 
 export interface BackupSchedulerOptions
-  extends Pick<ArchiverOptions, 'backupIntervalMs' | 'retentionMs' | 'verifyIntervalMs'> {
+  extends Pick<ArchiverOptions, keyof RetentionPolicy | 'backupTime' | 'verifyIntervalMs'> {
   /**
    * Runs a test restore: restores the archive's latest state into a temporary directory. Throws if the restore fails.
    */
@@ -191,7 +192,7 @@ export class BackupScheduler {
     const needsBackup =
       loss !== null ||
       mustReplaceIncrementalBackup ||
-      isBackupDue(intact, position, this.#options.backupIntervalMs, Date.now());
+      isBackupDue(intact, position, this.#options.backupIntervalMs, Date.now(), this.#options.backupTime);
     // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
     // ones to expire.
     if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS)
@@ -291,7 +292,7 @@ export class BackupScheduler {
     const baseBackupId =
       loss !== null || this.#testRestoreError !== null
         ? null
-        : chooseBaseForIncrementalBackup(intact, position, this.#options.retentionMs, Date.now());
+        : chooseBaseForIncrementalBackup(intact, position, this.#options, Date.now());
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
@@ -357,13 +358,10 @@ export class BackupScheduler {
 
   async #removeExpiredAndUnfinishedObjects(archive: Archive): Promise<void> {
     this.#cleanedAtMs = performance.now();
-    const { backups, damagedIds } = this.#inventory;
-    const wal = await archive.listWal(null);
-    const expired = findExpiredObjects(
-      { backups, damagedIds, wal, segmentBytes: archive.owner.segmentBytes },
-      this.#options,
-      Date.now(),
-    );
+    const { damagedIds } = this.#inventory;
+    const listing = await archive.readListing();
+    const backups = [...(listing.standaloneBackups ?? []), ...listing.backups];
+    const expired = findExpiredObjects({ ...listing, damagedIds }, this.#options, Date.now());
     // A backup whose record cannot be read goes with the first later backup that expires.
     const unreadable = damagedIds.filter(
       id => !backups.some(backup => backup.id === id) && expired.backups.some(backup => backup.id > id),
@@ -371,14 +369,19 @@ export class BackupScheduler {
     const keep = formatDuration(this.#options.retentionMs);
     for (const id of [...expired.backups.map(backup => backup.id), ...unreadable]) {
       await archive.removeBackup(id);
-      this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because backups.keep is ${keep}.`);
+      const why = listing.standaloneBackups?.some(backup => backup.id === id)
+        ? 'enough later weekly, monthly or yearly backups are kept'
+        : `backups.keep is ${keep}`;
+      this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because ${why}.`);
     }
+    for (const { id } of expired.newStandaloneBackups) await archive.markStandalone(id);
     for (const { name } of expired.wal) await archive.storage.remove(name);
     const retained = backups.filter(backup => !expired.backups.includes(backup));
     for (const object of findExpiredConfigurations(await archive.listConfigurations(), retained))
       await archive.storage.remove(configurationObjectName(object));
     for (const id of await archive.listUnfinishedBackups())
       if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);
-    if (expired.backups.length > 0) this.#inventory = await readInventory(archive, this.#inventory);
+    if (expired.backups.length + expired.newStandaloneBackups.length > 0)
+      this.#inventory = await readInventory(archive, this.#inventory);
   }
 }

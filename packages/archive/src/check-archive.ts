@@ -3,6 +3,7 @@
 
 import {
   type ArchiveListing,
+  collectOwnSegments,
   findArchiveGaps,
   planRecovery,
   type RecoveryPlan,
@@ -44,6 +45,10 @@ export async function checkArchive(archive: Archive, signal?: AbortSignal): Prom
     if (problem !== null) backupProblems.set(record.id, problem);
   }
   const walProblems = await findDamagedWal(archive, listing, signal);
+  const intactWal = listing.wal.filter(({ name }) => !walProblems.has(name));
+  for (const backup of listing.standaloneBackups ?? [])
+    if (collectOwnSegments({ ...listing, wal: intactWal }, backup) === null)
+      backupProblems.set(backup.id, `WAL from the time of the base backup ${backup.id} is missing or damaged`);
   const problems = new Set([...backupProblems.values(), ...walProblems.values(), ...(await findLastingGaps(archive))]);
   for (const [timeline, history] of listing.histories)
     if ((await archive.readHistory(timeline, history)) === null)

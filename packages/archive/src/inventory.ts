@@ -20,7 +20,7 @@ const LISTING_ATTEMPTS = 3;
 type SizedBackup = ArchivedBackup & { readonly bytes: number };
 
 export interface ArchiveInventory {
-  /** In the order in which they were taken. */
+  /** In the order in which they were taken, and without the standalone ones. */
   readonly backups: readonly SizedBackup[];
   readonly damagedIds: readonly string[];
   /** Null until the WAL has been listed. The result holds for `inputs`, until a time on the monotonic clock. */
@@ -42,10 +42,12 @@ export function assessInventory(
 export async function readInventory(archive: Archive, previous: ArchiveInventory): Promise<ArchiveInventory> {
   for (let attempt = 1, { wal } = previous; ; attempt += 1, wal = null) {
     const position = await archive.readPosition();
-    const { records, unreadableIds, incompleteIds } = await archive.readBackupInventory();
+    const { records, unreadableIds, incompleteIds, standaloneIds } = await archive.readBackupInventory();
     const { backupIds, walNames } = await archive.readDamageRecord();
-    const backups = records.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
-    const ids = backups.map(({ id }) => id);
+    const backups = records
+      .filter(({ id }) => !standaloneIds.includes(id))
+      .map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
+    const ids = records.map(({ id }) => id);
     const damagedIds = [...unreadableIds, ...ids.filter(id => incompleteIds.includes(id) || backupIds.includes(id))];
     if (position === null) return { backups, damagedIds, wal: null };
     const inputs = [position.timeline, position.sinceLsn, ids, walNames];

@@ -1,6 +1,6 @@
 // The IPC messages between the supervisor and the archiver process.
 
-import type { ArchiveStatus, ClusterConfiguration } from '@understudy/core/archive';
+import type { ArchiveStatus, ClusterConfiguration, RetentionPolicy, TimeOfDay } from '@understudy/core/archive';
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { Credentials, TlsFilePaths } from '@understudy/postgres/client';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
@@ -19,7 +19,7 @@ export interface ClusterServerAddress {
   readonly isLocal: boolean;
 }
 
-export interface ArchiverOptions {
+export interface ArchiverOptions extends RetentionPolicy {
   /** A directory, or `s3://bucket/prefix`. */
   readonly location: string;
   /** The path of the age identity file, or null if the archive is not encrypted. */
@@ -36,10 +36,8 @@ export interface ArchiverOptions {
   readonly credentials: Credentials;
   /** This machine's certificate, for connections to remote servers. */
   readonly tls: TlsFilePaths | null;
-  /** Interval between base backups. */
-  readonly backupIntervalMs: number;
-  /** How far back in time a restore must remain possible. Older backups and WAL are removed. */
-  readonly retentionMs: number;
+  /** When base backups begin. Without it, each begins `backupIntervalMs` after the last. */
+  readonly backupTime?: TimeOfDay | undefined;
   /** Interval between test restores. */
   readonly verifyIntervalMs: number;
   readonly verifyOptions: VerifyRestoreOptions;

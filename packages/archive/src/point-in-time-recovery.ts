@@ -113,7 +113,11 @@ export async function restoreToPointInTime(
     clockStep,
   } = target.kind === 'time'
     ? await findStopRecord(archive, plan, target, signal)
-    : { stopLsn: target.kind === 'lsn' ? target.lsn : null, firstLaterTransaction: null, clockStep: null };
+    : {
+        stopLsn: target.kind === 'newest' ? null : target.kind === 'lsn' ? target.lsn : plan.backup.endLsn,
+        firstLaterTransaction: null,
+        clockStep: null,
+      };
   const failures: UnusableBackupError[] = [];
   for (const source of listSourcesThatReach(plan, stopLsn)) {
     const { id, basedOn } = source.backup;
@@ -204,6 +208,7 @@ async function restoreFromSource(
     };
     const recoverAndPromote = async (): Promise<string> => {
       if (stopLsn === null) return await recoverToEndOfWal();
+      if (recoveryTarget.kind === 'backup') return await recover(['recovery_target=immediate']);
       try {
         return await recover([`recovery_target_lsn=${formatLsn(stopLsn)}`, 'recovery_target_inclusive=off']);
       } catch (error) {

@@ -23,6 +23,7 @@ async function createArchiveWithBackup(): Promise<Archive> {
     records: [backup as BackupRecord],
     unreadableIds: [],
     incompleteIds: [],
+    standaloneIds: [],
   });
   // The backup has no objects, which must not count as damage here.
   vi.spyOn(archive, 'recordDamage').mockResolvedValue();

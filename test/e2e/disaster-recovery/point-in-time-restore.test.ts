@@ -1,4 +1,4 @@
-import { existsSync, readdirSync } from 'node:fs';
+import { existsSync, readdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
@@ -35,6 +35,20 @@ it('G12: a restore has every commit up to the target time, and no later one; des
   expectSuccess(await cluster.command('destroy', '--yes'));
   expect(existsSync(cluster.data)).toBe(false);
   expect(readdirSync(join(cluster.parent, 'archive'), { recursive: true }).join()).toContain('backup.json');
+});
+
+it('G12: the archive alone brings back the access rules and settings', async () => {
+  const cluster = await startWithBackup();
+  const rules = 'host all intern all reject\nhost all all all scram-sha-256\n';
+  writeFileSync(join(cluster.parent, 'rules.conf'), rules);
+  expectSuccess(await cluster.command('config', 'access', 'set', 'rules.conf'));
+  expectSuccess(await cluster.command('config', 'set', 'timezone', 'Asia/Tokyo'));
+  expectSuccess(await cluster.command('destroy', '--yes'));
+  expectSuccess(await cluster.up('--replicas', '0', '--from', join(cluster.parent, 'archive')));
+  expect((await cluster.command('config', 'access', 'get')).stdout).toBe(rules);
+  const client = cluster.client();
+  await client.connect();
+  expect((await client.query('show timezone').finally(() => client.end())).rows).toEqual([{ TimeZone: 'Asia/Tokyo' }]);
 });
 
 it('a target that is too early is refused before any confirmation, with a time that can be restored', async () => {

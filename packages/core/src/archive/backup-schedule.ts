@@ -1,8 +1,10 @@
 // Names base backups, and decides when the archive needs a new one and whether that one is full or incremental.
 
-import { isPeriodicWorkDue } from './clock.ts';
+import { getPeriodNumber, hasScheduledTimePassed, RETENTION_PERIODS, type TimeOfDay } from './calendar.ts';
+import { isPeriodicWorkDue, wasClockSetBack } from './clock.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
+import type { RetentionPolicy } from './retention.ts';
 
 /**
  * Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must start
@@ -14,15 +16,21 @@ export function isBackupUsable({ timeline, startLsn, endLsn }: ArchivedBackup, p
   return isOnTimelineHistory && startLsn >= position.sinceLsn;
 }
 
-/** Returns true unless the last usable one of `backups`, in the order taken, ended within the last `intervalMs`. */
+/**
+ * Returns true unless the last usable one of `backups`, in the order taken, ended within the last `intervalMs`. With a
+ * time of day, it must instead have ended after the last scheduled time.
+ */
 export function isBackupDue(
   backups: readonly ArchivedBackup[],
   position: ArchivedPosition,
   intervalMs: number,
   nowMs: number,
+  time?: TimeOfDay,
 ): boolean {
-  const last = backups.findLast(backup => isBackupUsable(backup, position));
-  return last === undefined || isPeriodicWorkDue(last.endedAtMs, intervalMs, nowMs);
+  const lastMs = backups.findLast(backup => isBackupUsable(backup, position))?.endedAtMs;
+  if (lastMs === undefined) return true;
+  if (time === undefined) return isPeriodicWorkDue(lastMs, intervalMs, nowMs);
+  return wasClockSetBack(lastMs, nowMs) || hasScheduledTimePassed(time, intervalMs, lastMs, nowMs);
 }
 
 /** The error messages of the last base backup and of the last test restore. Null stands for success or no attempt. */
@@ -57,26 +65,31 @@ const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
  * should be full.
  *
  * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due in
- * three cases:
+ * these cases:
  *
  * 1. The latest full backup is unusable.
  * 2. One of its incremental backups is more than half as large as the full backup.
  * 3. The latest full backup is older than a week, or than `retentionMs`. Its age is limited because a base cannot be
  *    deleted while it is in use, and neither can any later backup or WAL.
+ * 4. A week, month or year has begun whose first full backup is to be kept.
  *
  * @param backups All backups, oldest first.
  */
 export function chooseBaseForIncrementalBackup(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],
   position: ArchivedPosition,
-  retentionMs: number,
+  { retentionMs, periodCounts }: RetentionPolicy,
   nowMs: number,
 ): string | null {
   const fullBackup = backups.findLast(({ basedOn }) => basedOn === undefined);
   if (
     !fullBackup ||
     !isBackupUsable(fullBackup, position) ||
-    isPeriodicWorkDue(fullBackup.endedAtMs, Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS), nowMs)
+    isPeriodicWorkDue(fullBackup.endedAtMs, Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS), nowMs) ||
+    RETENTION_PERIODS.some(
+      period =>
+        periodCounts?.[period] && getPeriodNumber(period, fullBackup.endedAtMs) !== getPeriodNumber(period, nowMs),
+    )
   )
     return null;
   return backups.some(({ basedOn, bytes }) => basedOn === fullBackup.id && bytes > fullBackup.bytes / 2)

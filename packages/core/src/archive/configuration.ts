@@ -129,10 +129,11 @@ export function chooseConfiguration(
   objects: readonly ConfigurationObject[],
   newestSequence: number | undefined,
   target: RecoveryTarget,
-  plan: Pick<RecoveryPlan, 'timeline' | 'histories'>,
+  plan: Pick<RecoveryPlan, 'timeline' | 'histories' | 'endAtMs'>,
 ): { readonly object: ConfigurationObject; readonly mayBeOutdated: boolean } | null {
   const index = objects.findLastIndex(object => {
-    if (target.kind !== 'lsn') return target.kind === 'newest' || object.atMs <= target.atMs;
+    if (target.kind === 'newest') return true;
+    if (target.kind !== 'lsn') return object.atMs <= (target.kind === 'time' ? target.atMs : plan.endAtMs);
     const { timeline } = plan.histories.get(plan.timeline)?.find(({ endLsn }) => endLsn >= target.lsn) ?? plan;
     return precedes(object, timeline, target.lsn);
   });

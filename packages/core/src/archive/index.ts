@@ -11,13 +11,20 @@ export {
   isBackupUsable,
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
+export { parseTimeOfDay, type TimeOfDay } from './calendar.ts';
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export * from './configuration.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export * from './position.ts';
 export type * from './recovery-plan.ts';
-export { collectSegments, findWalEnd, listSourcesThatReach, planRecovery } from './recovery-plan.ts';
+export {
+  collectOwnSegments,
+  collectSegments,
+  findWalEnd,
+  listSourcesThatReach,
+  planRecovery,
+} from './recovery-plan.ts';
 export {
   formatRecoveryTarget,
   formatRecoveryTargetTime,
@@ -25,7 +32,7 @@ export {
   type RecoveryTarget,
 } from './recovery-target.ts';
 export { assessBackups, type BackupAssessment, findIntactWalStart } from './restorability.ts';
-export { findExpiredObjects } from './retention.ts';
+export { findExpiredObjects, listRetentions, type Retention, type RetentionPolicy } from './retention.ts';
 export {
   type ArchivedHistory,
   findHistoryConflict,

@@ -49,12 +49,16 @@ export interface ArchiveListing {
   readonly segmentBytes: number;
   /** In the order in which they were taken. */
   readonly backups: readonly ArchivedBackup[];
+  /** Older backups that are kept with only their own WAL, in the same order. Each restores only its own moment. */
+  readonly standaloneBackups?: readonly ArchivedBackup[];
   readonly wal: readonly WalArchiveObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
   readonly inPlaceRestores: readonly InPlaceRestoreRecord[];
   /** The position up to which the archive is complete. Null if no WAL has been archived yet. */
   readonly position: ArchivedPosition | null;
 }
+
+type WalListing = Pick<ArchiveListing, 'segmentBytes' | 'wal' | 'histories' | 'position'>;
 
 /** One WAL segment to hand to PostgreSQL, and the archive objects that it is assembled from. */
 export interface RecoverySegment {
@@ -100,7 +104,8 @@ export interface RecoveryPlan extends RecoverySource {
 export type RecoveryPlanError =
   | { readonly kind: 'empty' }
   | { readonly kind: 'backup-unsuitable'; readonly id: string; readonly suitableIds: readonly string[] }
-  | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn }
+  | { readonly kind: 'backup-missing'; readonly id: string; readonly lacksWal: boolean }
+  | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn; readonly hasOlderBackups?: true }
   | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
 
 export type RecoveryPlanResult =
@@ -115,6 +120,7 @@ export type RecoveryPlanResult =
  * @param backupId The backup to start from instead.
  */
 export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, backupId?: string): RecoveryPlanResult {
+  if (target.kind === 'backup') return planRecoveryOfBackup(listing, target.id);
   const { backups, position } = listing;
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
   if (target.kind === 'time' && target.atMs > position.atMs)
@@ -135,7 +141,15 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
   const oldest = sources[0]?.backup;
   if (!oldest) return { ok: false, error: { kind: 'empty' } };
   if (!chosen)
-    return { ok: false, error: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
+    return {
+      ok: false,
+      error: {
+        kind: 'before-first',
+        firstMs: oldest.endedAtMs,
+        firstLsn: oldest.endLsn,
+        ...(listing.standaloneBackups?.[0] && { hasOlderBackups: true }),
+      },
+    };
   const walEndLsn = findWalEnd(chosen);
   if (target.kind === 'lsn' && target.lsn > walEndLsn)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: walEndLsn } };
@@ -145,6 +159,28 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
     ok: true,
     plan: { ...chosen, sources, isBackupFixed, endAtMs: position.atMs, timeline, newestTimeline, histories },
   };
+}
+
+function planRecoveryOfBackup(listing: ArchiveListing, id: string): RecoveryPlanResult {
+  const backup = [...listing.backups, ...(listing.standaloneBackups ?? [])].find(each => each.id === id);
+  const segments = backup && collectOwnSegments(listing, backup);
+  if (!backup || !segments) return { ok: false, error: { kind: 'backup-missing', id, lacksWal: backup !== undefined } };
+  const { timeline, endedAtMs: endAtMs } = backup;
+  const source = { backup, segments, endsAtGap: false };
+  const histories = new Map([...listing.histories].filter(([each]) => each <= timeline));
+  const newestTimeline = Math.max(...listTimelines(listing));
+  return {
+    ok: true,
+    plan: { ...source, sources: [source], isBackupFixed: true, endAtMs, timeline, newestTimeline, histories },
+  };
+}
+
+/** Returns the segments that make a backup consistent, or null if the archive lacks one. */
+export function collectOwnSegments(listing: WalListing, backup: ArchivedBackup): readonly RecoverySegment[] | null {
+  const { segmentBytes } = listing;
+  const wal = listing.wal.filter(({ startLsn }) => walSegmentStart(startLsn, segmentBytes) < backup.endLsn);
+  const { segments } = collectSegments({ ...listing, wal }, backup, backup.timeline);
+  return segments.length > 0 && findWalEnd({ segments }) >= backup.endLsn ? segments : null;
 }
 
 /** Returns the LSN at which a source's WAL ends. */
@@ -159,7 +195,7 @@ export function listSourcesThatReach(plan: RecoveryPlan, stopLsn: Lsn | null): r
   );
 }
 
-function endsAtOrBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
+function endsAtOrBeforeTarget(backup: ArchivedBackup, target: Exclude<RecoveryTarget, { kind: 'backup' }>): boolean {
   switch (target.kind) {
     case 'newest':
       return true;
@@ -198,7 +234,7 @@ export function listTimelines({ wal, histories }: ArchiveListing): readonly numb
 
 /** Returns true if the history of `timeline` includes the end of the backup. */
 export function isBackupOnTimelineHistory(
-  { histories }: ArchiveListing,
+  { histories }: WalListing,
   backup: ArchivedBackup,
   timeline: number,
 ): boolean {
@@ -214,7 +250,7 @@ export function isBackupOnTimelineHistory(
  * abandoned.
  */
 export function collectSegments(
-  listing: ArchiveListing,
+  listing: WalListing,
   backup: ArchivedBackup,
   timeline: number,
 ): { segments: readonly RecoverySegment[]; endsAtGap: boolean } {

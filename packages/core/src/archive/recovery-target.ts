@@ -13,7 +13,9 @@ export type RecoveryTarget =
       readonly microseconds: number;
     }
   /** Replay all WAL before this LSN. */
-  | { readonly kind: 'lsn'; readonly lsn: Lsn };
+  | { readonly kind: 'lsn'; readonly lsn: Lsn }
+  /** Replay until this base backup is consistent. `atMs` is when it began. */
+  | { readonly kind: 'backup'; readonly id: string; readonly atMs: number };
 
 export type RecoveryTargetParseResult =
   | { readonly ok: true; readonly target: RecoveryTarget }
@@ -26,11 +28,13 @@ const RELATIVE_TIME_PATTERN = /^(\d{1,6})\s*(s|sec|seconds?|m|min|minutes?|h|hou
 const UNITS_MS: Readonly<Record<string, number>> = { s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 const TIMESTAMP_PATTERN =
   /^(\d{4})-(\d\d)-(\d\d)[T\s]+(\d\d):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}))?)?\s*(Z|UTC|[+-]\d\d(?::?\d\d)?)?$/i;
+/** See `formatBackupId`. */
+const BACKUP_ID_PATTERN = /^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\d\.\d{3}Z)(?:-manual)?$/;
 const HOUR_MS = 3_600_000;
 
 /**
  * Parses a recovery target as an operator writes it: `2026-12-17 15:04:05` in this machine's time zone, the same with
- * `Z` or `+01:00`, `10m-ago`, an LSN, or `latest`.
+ * `Z` or `+01:00`, `10m-ago`, an LSN, the ID of a base backup, or `latest`.
  *
  * A local time that is ambiguous or does not exist because of a daylight saving change is rejected, since a guess could
  * be off by an hour.
@@ -50,10 +54,14 @@ export function parseRecoveryTarget(
     );
   if (/^[0-9a-f]{1,8}\/[0-9a-f]{1,8}$/i.test(trimmed))
     return { ok: true, target: { kind: 'lsn', lsn: parseLsn(trimmed) } };
+  if (BACKUP_ID_PATTERN.test(trimmed)) {
+    const atMs = Date.parse(trimmed.replace(BACKUP_ID_PATTERN, '$1-$2-$3:$4:$5'));
+    return { ok: true, target: { kind: 'backup', id: trimmed, atMs } };
+  }
   const match = TIMESTAMP_PATTERN.exec(trimmed);
   if (!match)
     return parseFailure(
-      "is not a time; write '2026-12-17 15:04:05', '2026-12-17T15:04:05Z', '10m-ago', an LSN such as 0/3000060, or 'latest'",
+      "is not a time; write '2026-12-17 15:04:05', '2026-12-17T15:04:05Z', '10m-ago', an LSN such as 0/3000060, the ID of a backup, or 'latest'",
     );
   return parseTimestamp(match, getUtcOffset);
 }
@@ -108,6 +116,8 @@ export function formatRecoveryTarget(target: RecoveryTarget): string {
       return formatRecoveryTargetTime(target);
     case 'lsn':
       return formatLsn(target.lsn);
+    case 'backup':
+      return target.id;
     default:
       return target satisfies never;
   }

@@ -1,19 +1,33 @@
 // The archive's retention policy: which base backups and WAL objects can be deleted.
 
 import { walSegmentName, walSegmentStart } from '../wal/index.ts';
-import type { ArchivedBackup } from './recovery-plan.ts';
+import { getPeriodNumber, getPeriodStartMs, RETENTION_PERIODS, type RetentionPeriod } from './calendar.ts';
+import {
+  type ArchivedBackup,
+  type ArchiveListing,
+  collectOwnSegments,
+  isBackupOnTimelineHistory,
+} from './recovery-plan.ts';
 import { listIntactBackups } from './restorability.ts';
 import { type WalArchiveObject } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
   readonly backups: readonly ArchivedBackup[];
   readonly wal: readonly WalArchiveObject[];
+  /** The backups that stay without the WAL after them. They must be marked before any of `wal` is deleted. */
+  readonly newStandaloneBackups: readonly ArchivedBackup[];
 }
 
 export interface RetentionPolicy {
+  /** How far back in time a restore must remain possible. */
   readonly retentionMs: number;
+  /** The interval between base backups. */
   readonly backupIntervalMs: number;
+  /** For so many weeks, months and years, the first full backup is kept beyond the window. The default is none. */
+  readonly periodCounts?: Readonly<Record<RetentionPeriod, number>>;
 }
+
+type RetentionListing = Omit<ArchiveListing, 'inPlaceRestores'> & { readonly damagedIds?: readonly string[] };
 
 /** A backup may follow the previous one this much later than two intervals, without suggesting a clock jump. */
 const SCHEDULING_DELAY_MS = 120_000;
@@ -25,32 +39,24 @@ const SCHEDULING_DELAY_MS = 120_000;
  * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
  * are older than all of these expire.
  *
+ * Of those, some stay as standalone backups, with only their own WAL; see `listLongRetentions`.
+ *
  * A WAL object expires if no retained backup needs it, but only once a backup is older than the window: a backup that
  * is still running may have begun before the first complete one. An object that holds only part of a segment also
  * expires once the complete segment is archived.
  */
 export function findExpiredObjects(
-  listing: {
-    /** In the order in which they were taken. */
-    readonly backups: readonly ArchivedBackup[];
-    readonly damagedIds?: readonly string[];
-    readonly wal: readonly WalArchiveObject[];
-    readonly segmentBytes: number;
-  },
-  { retentionMs, backupIntervalMs }: RetentionPolicy,
+  listing: RetentionListing,
+  policy: RetentionPolicy,
   nowMs: number,
 ): ExpiredArchiveObjects {
-  const { backups, damagedIds = [] } = listing;
-  const intact = listIntactBackups(backups, damagedIds);
-  const agesMs = computeCredibleAges(backups, backupIntervalMs, nowMs);
-  const oldestNeededIndex = Math.max(
-    0,
-    backups.findLastIndex((backup, i) => agesMs[i]! >= retentionMs && intact.includes(backup)),
-  );
-  const neededFullBackupIds = new Set(backups.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
-  const firstRetainedIndex = backups.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id));
-  const retainedBackups = backups.slice(firstRetainedIndex);
-  if (retainedBackups.length === 0) return { backups: [], wal: [] };
+  const { backups, standaloneBackups = [] } = listing;
+  const retainedBackups = listBackupsInWindow(listing, policy, nowMs);
+  if (retainedBackups.length === 0) return { backups: [], wal: [], newStandaloneBackups: [] };
+  const older = [...standaloneBackups, ...backups.slice(0, -retainedBackups.length)];
+  const longRetained = new Set(listLongRetentions(listing, policy, nowMs).map(({ backup }) => backup));
+  const standalone = older.filter(backup => longRetained.has(backup));
+  const isWindowFull = computeCredibleAges(backups, policy.backupIntervalMs, nowMs)[0]! >= policy.retentionMs;
   const { segmentBytes } = listing;
   const isComplete = ({ startLsn, endLsn }: WalArchiveObject): boolean => endLsn - startLsn === BigInt(segmentBytes);
   const toSegmentName = ({ timeline, startLsn }: WalArchiveObject): string =>
@@ -58,7 +64,17 @@ export function findExpiredObjects(
   const completeSegments = new Set(listing.wal.filter(isComplete).map(toSegmentName));
   const isNeeded = (object: WalArchiveObject): boolean =>
     (isComplete(object) || !completeSegments.has(toSegmentName(object))) &&
-    (agesMs[0]! < retentionMs ||
+    (!isWindowFull ||
+      standalone.some(
+        ({ timeline, startLsn, endLsn }) =>
+          object.timeline <= timeline &&
+          walSegmentStart(object.startLsn, segmentBytes) < endLsn &&
+          object.endLsn > walSegmentStart(startLsn, segmentBytes),
+      ) ||
+      // After a restore of a standalone backup, the new timeline's WAL lies before that of all retained backups.
+      retainedBackups.every(
+        backup => backup.timeline < object.timeline && !isBackupOnTimelineHistory(listing, backup, object.timeline),
+      ) ||
       retainedBackups.some(
         // A backup of a replica may have begun on an earlier timeline.
         backup =>
@@ -67,9 +83,83 @@ export function findExpiredObjects(
       ));
   // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
   return {
-    backups: backups.slice(0, firstRetainedIndex).toReversed(),
+    backups: older.filter(backup => !longRetained.has(backup)).toReversed(),
     wal: listing.wal.filter(object => !isNeeded(object)),
+    newStandaloneBackups: standalone.filter(backup => !standaloneBackups.includes(backup)),
   };
+}
+
+/** Why a backup is kept, and the earliest time at which that reason can end. */
+export interface Retention {
+  readonly backup: ArchivedBackup;
+  /** `window` stands for `retentionMs`. */
+  readonly reason: 'window' | RetentionPeriod;
+  readonly untilMs: number;
+}
+
+/** Returns each reason for which a backup is kept, or will be when it leaves the window. */
+export function listRetentions(
+  listing: RetentionListing,
+  policy: RetentionPolicy,
+  nowMs: number,
+): readonly Retention[] {
+  const inWindow = listBackupsInWindow(listing, policy, nowMs).map((backup, i, all) => {
+    const nextFull = all.slice(i + 1).find(({ basedOn }) => basedOn === undefined);
+    return { backup, reason: 'window', untilMs: (nextFull?.endedAtMs ?? nowMs) + policy.retentionMs } as const;
+  });
+  return [...inWindow, ...listLongRetentions(listing, policy, nowMs)];
+}
+
+/** Returns the newest backups, which the window needs. */
+function listBackupsInWindow(
+  { backups, damagedIds = [] }: RetentionListing,
+  { retentionMs, backupIntervalMs }: RetentionPolicy,
+  nowMs: number,
+): readonly ArchivedBackup[] {
+  const intact = listIntactBackups(backups, damagedIds);
+  const agesMs = computeCredibleAges(backups, backupIntervalMs, nowMs);
+  const oldestNeededIndex = Math.max(
+    0,
+    backups.findLastIndex((backup, i) => agesMs[i]! >= retentionMs && intact.includes(backup)),
+  );
+  const neededFullBackupIds = new Set(backups.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
+  return backups.slice(backups.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id)));
+}
+
+/**
+ * The first full backup of a period is kept until those of enough later periods have left the window. Periods without a
+ * backup do not count, and neither does a backup from the future. So neither a long stop nor a clock that is wrong for
+ * less than the window costs a backup.
+ */
+function listLongRetentions(listing: RetentionListing, policy: RetentionPolicy, nowMs: number): readonly Retention[] {
+  const { backups, standaloneBackups = [], damagedIds = [] } = listing;
+  const inWindow = new Set(listBackupsInWindow(listing, policy, nowMs));
+  // A standalone backup that seems damaged cannot be taken again, and its objects may come back.
+  const isEligible = (backup: ArchivedBackup): boolean =>
+    standaloneBackups.includes(backup) ||
+    (backup.basedOn === undefined && !damagedIds.includes(backup.id) && collectOwnSegments(listing, backup) !== null);
+  return RETENTION_PERIODS.flatMap(reason => {
+    const count = policy.periodCounts?.[reason] ?? 0;
+    if (count === 0) return [];
+    const byPeriod = new Map<number, ArchivedBackup>();
+    for (const backup of [...standaloneBackups, ...backups]) {
+      const number = getPeriodNumber(reason, backup.endedAtMs);
+      if (!byPeriod.has(number) && isEligible(backup)) byPeriod.set(number, backup);
+    }
+    const firsts = [...byPeriod.values()].sort((a, b) => a.endedAtMs - b.endedAtMs);
+    const current = getPeriodNumber(reason, nowMs);
+    return firsts.flatMap((backup, i) => {
+      const later = firsts.slice(i + 1).filter(({ endedAtMs }) => endedAtMs <= nowMs);
+      if (later.filter(each => !inWindow.has(each)).length >= count) return [];
+      const nextPeriod = Math.max(
+        current + Number(byPeriod.has(current)),
+        getPeriodNumber(reason, backup.endedAtMs) + 1,
+      );
+      const replacedAtMs =
+        later[count - 1]?.endedAtMs ?? getPeriodStartMs(reason, nextPeriod + count - later.length - 1);
+      return { backup, reason, untilMs: replacedAtMs + policy.retentionMs };
+    });
+  });
 }
 
 /**

@@ -350,6 +350,12 @@ export const SETTINGS_TABLE = {
     scope: 'members',
     description: 'How often a base backup is added to the archive.',
   },
+  'backups.at': {
+    type: 'timeOfDay',
+    default: null,
+    scope: 'members',
+    description: 'When a base backup begins: `02:30` in UTC, or `02:30 Europe/Berlin`.',
+  },
   'backups.testRestoreEvery': {
     type: 'longInterval',
     default: '7d',
@@ -367,6 +373,24 @@ export const SETTINGS_TABLE = {
     default: '7d',
     scope: 'members',
     description: 'How far back you can go. Older data is removed from the archive.',
+  },
+  'backups.keepWeekly': {
+    type: { min: 0, max: 520 },
+    default: 0,
+    scope: 'members',
+    description: 'For how many weeks the first full backup is kept beyond `backups.keep`.',
+  },
+  'backups.keepMonthly': {
+    type: { min: 0, max: 240 },
+    default: 0,
+    scope: 'members',
+    description: 'For how many months the first full backup is kept beyond `backups.keep`.',
+  },
+  'backups.keepYearly': {
+    type: { min: 0, max: 100 },
+    default: 0,
+    scope: 'members',
+    description: 'For how many years the first full backup is kept beyond `backups.keep`.',
   },
   'repository.fetchBackup': {
     type: 'shellCommand',

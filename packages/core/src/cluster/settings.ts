@@ -44,7 +44,10 @@ type ByName<Value> = Readonly<Record<string, Value>>;
 
 /** The values of the named types. `schemas/settings-schema.ts` validates each. */
 export interface SettingTypes
-  extends Record<TextType | PathType | 'interval' | 'longInterval' | 'memberId' | 'sqlName' | 'text', string>,
+  extends Record<
+      TextType | PathType | 'interval' | 'longInterval' | 'timeOfDay' | 'memberId' | 'sqlName' | 'text',
+      string
+    >,
     Record<'names' | 'addresses' | 'networks' | 'urls' | 'extensions', readonly string[]>,
     Record<'countsByName' | 'timeoutsByName', ByName<number>>,
     Record<'size' | 'memory' | 'delay' | 'weight', number> {

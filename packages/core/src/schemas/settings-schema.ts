@@ -2,6 +2,7 @@
 
 import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql/extensions';
 import * as z from 'zod';
+import { parseTimeOfDay } from '../archive/index.ts';
 import { parseBytes } from '../cluster/bytes.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
@@ -111,6 +112,8 @@ const splitList = (text: string): string[] =>
     .map(word => word.trim())
     .filter(word => word !== '');
 
+const TIME_OF_DAY_ERROR = 'must be a time of day such as 02:30, which is in UTC, or 02:30 Europe/Berlin';
+
 /** A duration of at least `min`. Long unit names are normalized: `7 days` becomes `7d`. */
 const duration = (min: string): z.ZodType<string> => {
   const error = `must be a time such as 7d or 12h, and at least ${min}`;
@@ -168,6 +171,7 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   keyFile: text('a path').refine(path => !/AGE-SECRET-KEY-/i.test(path), 'must be the path of a file, not the key'),
   interval: duration('10min'),
   longInterval: duration('1h'),
+  timeOfDay: z.string(TIME_OF_DAY_ERROR).refine(value => parseTimeOfDay(value) !== null, TIME_OF_DAY_ERROR),
   size: byteSize,
   memory: byteSize.refine(bytes => bytes >= 64 * 1024 ** 2, 'must be at least 64MB'),
   logLevel: oneOf(LOG_LEVELS),

@@ -16,7 +16,7 @@ const OBJECTS: readonly ConfigurationObject[] = [
   { sequence: 3, atMs: 3000, timeline: 1, lsn: 800n },
   { sequence: 4, atMs: 4000, timeline: 12, lsn: 500n },
 ];
-const PLAN = { timeline: 12, histories: new Map([[12, [{ timeline: 1, endLsn: 300n }]]]) };
+const PLAN = { endAtMs: 3500, timeline: 12, histories: new Map([[12, [{ timeline: 1, endLsn: 300n }]]]) };
 const at = (atMs: number): RecoveryTarget => ({ kind: 'time', atMs, microseconds: 0 });
 const without = (sequence: number) => OBJECTS.filter(object => object.sequence !== sequence);
 
@@ -32,6 +32,7 @@ describe('G12: the configuration of a moment', () => {
     [at(1999), 1],
     [at(2000), 2],
     [{ kind: 'newest' }, 4],
+    [{ kind: 'backup', id: 'b', atMs: 2500 }, 3],
     [{ kind: 'lsn', lsn: 200n }, 1],
     [{ kind: 'lsn', lsn: 201n }, 2],
     [{ kind: 'lsn', lsn: 400n }, 3],

@@ -52,6 +52,7 @@ const LISTING: ArchiveListing = {
   },
 };
 
+const NOTHING = { backups: [], wal: [], newStandaloneBackups: [] };
 const keep = (retentionMs: number) => ({ retentionMs, backupIntervalMs: 1000 });
 const at = (atMs: number) => ({ kind: 'time', atMs, microseconds: 0 }) as const;
 
@@ -229,7 +230,7 @@ describe('continuing an archive', () => {
   it('keeps a full backup while an incremental one needs it, and removes the incremental one first', () => {
     const [a, b] = LISTING.backups;
     const backups = [a!, { ...b!, basedOn: 'a' }];
-    expect(findExpiredObjects({ ...LISTING, backups }, keep(0), 9000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects({ ...LISTING, backups }, keep(0), 9000)).toEqual(NOTHING);
     expect(
       findExpiredObjects({ ...LISTING, backups: [...backups, backup('c', 3, 6, 6000)] }, keep(0), 9000).backups,
     ).toEqual(backups.toReversed());
@@ -239,26 +240,28 @@ describe('continuing an archive', () => {
     const full = { ...backup('a', 1, 2, 1000), bytes: 100 };
     const incremental = (bytes: number) => ({ ...backup('b', 3, 5, 5000), basedOn: 'a', bytes });
     const position = LISTING.position!;
-    expect(chooseBaseForIncrementalBackup([full, incremental(50)], position, 9000, 9000)).toBe('a');
-    expect(chooseBaseForIncrementalBackup([full, incremental(51)], position, 9000, 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([full], position, 8000, 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([{ ...full, timeline: 2 }], position, 9000, 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([], position, 9000, 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([full, incremental(50)], position, keep(9000), 9000)).toBe('a');
+    expect(chooseBaseForIncrementalBackup([full, incremental(51)], position, keep(9000), 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([full], position, keep(8000), 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([{ ...full, timeline: 2 }], position, keep(9000), 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([], position, keep(9000), 9000)).toBeNull();
   });
 
   it('keeps exactly what is needed to restore within the retention period', () => {
-    expect(findExpiredObjects(LISTING, keep(4500), 9000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects(LISTING, keep(4500), 9000)).toEqual(NOTHING);
     expect(findExpiredObjects(LISTING, keep(4000), 9000)).toEqual({
+      newStandaloneBackups: [],
       backups: [LISTING.backups[0]],
       wal: LISTING.wal.filter(({ endLsn }) => endLsn <= lsn(5)),
     });
     expect(findExpiredObjects(LISTING, keep(0), 1_000_000).backups).toHaveLength(1);
     const obsoletePart = wal(3, 5, 0, 100);
     expect(findExpiredObjects({ ...LISTING, wal: [...LISTING.wal, obsoletePart] }, keep(4500), 9000)).toEqual({
+      newStandaloneBackups: [],
       backups: [],
       wal: [obsoletePart],
     });
-    expect(findExpiredObjects({ ...LISTING, backups: [] }, keep(0), 1_000_000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects({ ...LISTING, backups: [] }, keep(0), 1_000_000)).toEqual(NOTHING);
   });
 });
 
@@ -295,7 +298,7 @@ describe('damage', () => {
   });
 
   it('a damaged backup does not make an intact one expire', () => {
-    expect(findExpiredObjects({ ...LISTING, damagedIds: ['b'] }, keep(0), 9000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects({ ...LISTING, damagedIds: ['b'] }, keep(0), 9000)).toEqual(NOTHING);
   });
 
   it('a backup can be chosen if it precedes the target', () => {

@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { join, resolve } from 'node:path';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '@understudy/archive';
 import { Archive, ArchiveError, openArchiveStorage } from '@understudy/archive';
-import type { ArchiveStatus } from '@understudy/core/archive';
+import { type ArchiveStatus, parseTimeOfDay, type RetentionPolicy } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
   type ClusterState,
@@ -142,8 +142,8 @@ export function buildArchiverOptions(
     clusterName: name,
     credentials,
     tls,
-    backupIntervalMs: parseDuration(backups.every)!,
-    retentionMs: parseDuration(backups.keep)!,
+    ...toRetentionPolicy(backups),
+    ...(backups.at !== null && { backupTime: parseTimeOfDay(backups.at)! }),
     verifyIntervalMs: parseDuration(backups.testRestoreEvery)!,
     verifyOptions: {
       // A test restore deletes its directory, so it gets one of its own.
@@ -158,6 +158,14 @@ export function buildArchiverOptions(
       postgresSettings: postgres,
       binaryCopyDirectory: copiedBinariesDirectory(),
     },
+  };
+}
+
+export function toRetentionPolicy(backups: Settings['backups']): RetentionPolicy {
+  return {
+    backupIntervalMs: parseDuration(backups.every)!,
+    retentionMs: parseDuration(backups.keep)!,
+    periodCounts: { weekly: backups.keepWeekly, monthly: backups.keepMonthly, yearly: backups.keepYearly },
   };
 }
 

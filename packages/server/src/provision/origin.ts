@@ -91,7 +91,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
   if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
-    const atMs = target.kind === 'time' ? target.atMs : undefined;
+    const atMs = 'atMs' in target ? target.atMs : undefined;
     const storage = await openArchiveStorage(from, origin.keyFile, { readsPlainArchive: true });
     const archive = await Archive.openIfExists(storage, atMs);
     if (archive === null)
@@ -257,6 +257,8 @@ export function describeRecoveryTarget(target: RecoveryTarget): string {
       return `${formatRecoveryTargetTime(target).replace(/[.]?0*[+]00$/, '')} UTC`;
     case 'lsn':
       return `WAL position ${formatLsn(target.lsn)}`;
+    case 'backup':
+      return `the end of the base backup ${target.id}`;
     default:
       return target satisfies never;
   }
@@ -269,9 +271,11 @@ function describePlanError(error: RecoveryPlanError): string {
     case 'empty':
       return 'the archive does not have a complete base backup yet';
     case 'backup-unsuitable':
-      return `the archive has no base backup ${error.id} that leads there; the choices are: ${error.suitableIds.join(', ') || 'none'}`;
+      return `the archive has no base backup ${error.id} that leads there; the choices are: ${error.suitableIds.join(', ') || 'none'}. To restore a backup's own moment, give its ID as the time`;
+    case 'backup-missing':
+      return error.lacksWal ? 'its WAL is missing in the archive' : 'the archive has no such backup';
     case 'before-first':
-      return `the earliest possible moment is ${formatUtcTime(roundUpToSecond(error.firstMs))} (${formatLsn(error.firstLsn)})`;
+      return `the earliest possible moment is ${formatUtcTime(roundUpToSecond(error.firstMs))} (${formatLsn(error.firstLsn)})${error.hasOlderBackups ? ', apart from the older backups in `understudy backup list`, whose ID can be given as the time' : ''}`;
     case 'after-last':
       return `the archive ends at ${formatUtcTime(error.lastMs)} (${formatLsn(error.lastLsn)})`;
     default:

@@ -45,7 +45,10 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       '--follow',
       'with --from postgresql://…: keep following that server until `understudy cluster finish-import`',
     )
-    .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
+    .option(
+      '--at <time>',
+      "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN, a backup's ID (default: the newest)",
+    )
     .option(...BACKUP_OPTION)
     .option('--claim-archive', 'after the data directory was moved: continue its archive from the new place')
     .addOption(new Option('--fork-of <dir>').hideHelp())
@@ -77,6 +80,7 @@ export function addRestoreCommands(program: Command, define: DefineCommand): voi
 TIME is one of
   '2026-12-17 15:04:05'    local time; add Z for UTC, or an offset such as +01:00
   10m-ago                  also 30s-ago, 2h-ago, 1d-ago
+  20261201T023000.000Z     the end of the base backup with this ID
   0/3000060                a position in the WAL
   latest                   everything in the archive
 
