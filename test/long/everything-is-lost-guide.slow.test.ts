@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { rmSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
-import { generateIdentity } from 'age-encryption';
+
 import pg from 'pg';
 import { afterAll, beforeAll, expect, it } from 'vitest';
 import { S3_KEYS, type S3TestServer, startS3TestServer } from '../../packages/archive/test/s3-server.ts';
@@ -15,7 +15,7 @@ const PAGE = 'everything-is-lost.md';
 const RULES = 'host all intern all reject\nhost all all all scram-sha-256\n';
 
 /** Loses three machines and the one that has their secrets, and follows docs/operating/everything-is-lost.md. */
-describeOnMachines('the guide for a total loss', ['micromamba'], () => {
+describeOnMachines('the guide for a total loss', ['micromamba', 'age-keygen'], () => {
   const reader = createDocRunner();
   const { network, trusted, type, typeOn, operate, query, queryOn, whenHealthy, whenStatus } = reader;
   const sockets = new Set<Socket>();
@@ -66,7 +66,7 @@ describeOnMachines('the guide for a total loss', ['micromamba'], () => {
   beforeAll(async () => {
     [s3] = await Promise.all([startS3TestServer(join(network.directory, 's3')), reader.begin([a, b, c])]);
     await once(relay.listen(0, network.addApplication(40).address), 'listening');
-    writeFileSync(join(trusted, 'backups.key'), `${await generateIdentity()}\n`);
+    expectSuccess(await type('age-keygen -o backups.key'));
     const { accessKey, secretKey } = S3_KEYS;
     writeFileSync(join(trusted, 's3.env'), `AWS_ACCESS_KEY_ID=${accessKey}\nAWS_SECRET_ACCESS_KEY=${secretKey}\n`);
   }, 300_000);

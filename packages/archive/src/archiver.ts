@@ -331,7 +331,7 @@ export class Archiver {
     }
   }
 
-  /** Follows changes of the key file while this archiver writes the archive. After a failure, the next round retries. */
+  /** Follows changes of the key file while this archiver writes the archive. Each round retries a failure. */
   async #addKeysLoop(): Promise<void> {
     const { signal } = this.#stopController;
     while (this.#storage.addKeysToRecords && !signal.aborted) {

@@ -1,7 +1,7 @@
 // The IPC messages between the supervisor and the archiver process.
 
-import type { ArchiveStatus, ClusterConfiguration, RetentionPolicy, TimeOfDay } from '@understudy/core/archive';
-import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
+import type { ArchiveStatus, ClusterConfiguration, RetentionPolicy } from '@understudy/core/archive';
+import type { ClusterState, MemberId, TimeOfDay, UnsavedEvent } from '@understudy/core/cluster';
 import type { Credentials, TlsFilePaths } from '@understudy/postgres/client';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
 

@@ -1,4 +1,4 @@
-// A cluster on one machine loses its directory. test/long/everything-is-lost-guide.slow.test.ts covers several machines.
+// A cluster on one machine loses its directory. test/long/everything-is-lost-guide.slow.test.ts covers several.
 
 import { appendFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,10 +1,15 @@
 // Names base backups, and decides when the archive needs a new one and whether that one is full or incremental.
 
-import { getPeriodNumber, hasScheduledTimePassed, RETENTION_PERIODS, type TimeOfDay } from './calendar.ts';
+import {
+  getPeriodNumber,
+  hasScheduledTimePassed,
+  type PeriodCounts,
+  RETENTION_PERIODS,
+  type TimeOfDay,
+} from '../cluster/index.ts';
 import { isPeriodicWorkDue, wasClockSetBack } from './clock.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
-import type { RetentionPolicy } from './retention.ts';
 
 /**
  * Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must start
@@ -78,7 +83,7 @@ const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 export function chooseBaseForIncrementalBackup(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],
   position: ArchivedPosition,
-  { retentionMs, periodCounts }: RetentionPolicy,
+  { retentionMs, periodCounts }: { readonly retentionMs: number; readonly periodCounts?: PeriodCounts },
   nowMs: number,
 ): string | null {
   const fullBackup = backups.findLast(({ basedOn }) => basedOn === undefined);

@@ -11,7 +11,6 @@ export {
   isBackupUsable,
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
-export { parseTimeOfDay, type TimeOfDay } from './calendar.ts';
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export * from './configuration.ts';
 export { findArchiveGaps } from './gaps.ts';

@@ -1,7 +1,13 @@
 // The archive's retention policy: which base backups and WAL objects can be deleted.
 
+import {
+  getPeriodNumber,
+  getPeriodStartMs,
+  type PeriodCounts,
+  RETENTION_PERIODS,
+  type RetentionPeriod,
+} from '../cluster/index.ts';
 import { walSegmentName, walSegmentStart } from '../wal/index.ts';
-import { getPeriodNumber, getPeriodStartMs, RETENTION_PERIODS, type RetentionPeriod } from './calendar.ts';
 import {
   type ArchivedBackup,
   type ArchiveListing,
@@ -24,7 +30,7 @@ export interface RetentionPolicy {
   /** The interval between base backups. */
   readonly backupIntervalMs: number;
   /** For so many weeks, months and years, the first full backup is kept beyond the window. The default is none. */
-  readonly periodCounts?: Readonly<Record<RetentionPeriod, number>>;
+  readonly periodCounts?: PeriodCounts;
 }
 
 type RetentionListing = Omit<ArchiveListing, 'inPlaceRestores'> & { readonly damagedIds?: readonly string[] };

@@ -2,6 +2,7 @@
 
 export * from './access-rules.ts';
 export * from './bytes.ts';
+export * from './calendar.ts';
 export * from './cluster-settings.ts';
 export * from './collations.ts';
 export * from './copy-progress.ts';

@@ -2,8 +2,8 @@
 
 import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql/extensions';
 import * as z from 'zod';
-import { parseTimeOfDay } from '../archive/index.ts';
 import { parseBytes } from '../cluster/bytes.ts';
+import { parseTimeOfDay } from '../cluster/calendar.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';

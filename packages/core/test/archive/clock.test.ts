@@ -35,7 +35,7 @@ test.each([
   ['a misdated backup that has become old', [5, 370, 6, 7, 8, 9], 9, [370, 5]],
   ['a cluster that runs once a week', [7, 14, 21, 28, 35, 42], 42, [7]],
 ])('three days are retained with %s', (_, days, today, expired) => {
-  const listing = { backups: backupsOn(days), wal: [], segmentBytes: 1024 };
+  const listing = { backups: backupsOn(days), wal: [], histories: new Map(), position: null, segmentBytes: 1024 };
   const { backups } = findExpiredObjects(
     listing,
     { retentionMs: 3 * DAY_MS, backupIntervalMs: DAY_MS },

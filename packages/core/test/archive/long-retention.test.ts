@@ -1,6 +1,5 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { getPeriodNumber, RETENTION_PERIODS } from '../../src/archive/calendar.ts';
 import {
   type ArchivedBackup,
   type ArchiveListing,
@@ -9,11 +8,11 @@ import {
   findExpiredObjects,
   isBackupDue,
   listRetentions,
-  parseTimeOfDay,
   planRecovery,
   type RetentionPolicy,
   walObjectName,
 } from '../../src/archive/index.ts';
+import { getPeriodNumber, parseTimeOfDay, RETENTION_PERIODS } from '../../src/cluster/index.ts';
 
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
@@ -116,12 +115,14 @@ it('G12: over years, failovers and restores, each kept backup can be restored, a
       });
 
       const older = taken.slice(0, taken.indexOf(listing.backups[0]!));
-      const wanted = RETENTION_PERIODS.flatMap(period => {
-        const numbers = older.map(({ endedAtMs }) => getPeriodNumber(period, endedAtMs));
-        const firsts = older.filter((_, i) => numbers[i] !== numbers[i - 1]);
-        return firsts.slice(Math.max(0, firsts.length - policy.periodCounts[period]));
-      });
-      expect(listing.standaloneBackups).toEqual(older.filter(each => wanted.includes(each)));
+      const wanted = new Set(
+        RETENTION_PERIODS.flatMap(period => {
+          const numbers = older.map(({ endedAtMs }) => getPeriodNumber(period, endedAtMs));
+          const firsts = older.filter((_, i) => numbers[i] !== numbers[i - 1]);
+          return firsts.slice(Math.max(0, firsts.length - policy.periodCounts[period]));
+        }),
+      );
+      expect(listing.standaloneBackups).toEqual(older.filter(each => wanted.has(each)));
       if (next === 'stop') archive.nowMs += 10 * days * DAY_MS;
       else archive.branch(next === 'restore');
     }
@@ -191,11 +192,11 @@ describe('a time of day', () => {
   ])('%s, every %i hours, after %s', (text, hours, last, expected) => {
     const position = { timeline: 1, lsn: 1n, history: [], atMs: 0, sinceLsn: 0n };
     const starts: string[] = [];
-    let backup = { id: 'a', timeline: 1, startLsn: 0n, endLsn: 1n, endedAtMs: Date.parse(last) };
+    const backup = { id: 'a', timeline: 1, startLsn: 0n, endLsn: 1n, endedAtMs: Date.parse(last) };
     for (let nowMs = backup.endedAtMs; starts.length < expected.length; nowMs += 600_000) {
       if (!isBackupDue([backup], position, hours * HOUR_MS, nowMs, parseTimeOfDay(text)!)) continue;
       starts.push(new Date(nowMs).toISOString().slice(0, 16));
-      backup = { ...backup, endedAtMs: nowMs + 300_000 };
+      backup.endedAtMs = nowMs + 300_000;
     }
     expect(starts).toEqual(expected);
   });

@@ -35,7 +35,7 @@ export async function readServerConfiguration(
   return { postgres: parseAutoConf(ownLines === 0 ? '' : lines.slice(ownLines).join('\n')), files };
 }
 
-/** Writes `ServerConfiguration.files`. Unknown names are ignored, because whoever can write to an archive chooses them. */
+/** Writes `ServerConfiguration.files`. Unknown names are ignored, because they come from an archive. */
 export async function writeUserConfigFiles(
   { account }: ServerSpec,
   dataDirectory: string,

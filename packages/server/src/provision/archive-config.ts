@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { join, resolve } from 'node:path';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '@understudy/archive';
 import { Archive, ArchiveError, openArchiveStorage } from '@understudy/archive';
-import { type ArchiveStatus, parseTimeOfDay, type RetentionPolicy } from '@understudy/core/archive';
+import type { ArchiveStatus, RetentionPolicy } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
   type ClusterState,
@@ -13,6 +13,7 @@ import {
   type MemberReport,
   type MemberSpec,
   parseDuration,
+  parseTimeOfDay,
   quoteForShell,
   type Settings,
   type Store,

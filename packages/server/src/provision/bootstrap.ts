@@ -125,7 +125,8 @@ export async function planBootstrap(
 
 /**
  * Restores the member's data directory from the archive or the running server, and returns its system identifier and
- * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or `moment-unreachable`.
+ * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or
+ * `moment-unreachable`.
  */
 async function restoreData(
   config: ServiceSettings,

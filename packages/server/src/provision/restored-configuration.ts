@@ -41,7 +41,7 @@ export function withRestoredConfiguration(
 export const NOT_RESTORED_NOTE =
   "the archive's location (backups.to), addresses, certificates and the other settings of a single process come only from this cluster's own configuration";
 
-/** Returns how the new cluster's configuration may differ from the original's, as sentences without the final period. */
+/** Returns how the new cluster's configuration may differ from the original's, as clauses. */
 export function listConfigurationWarnings(configuration: RestoredConfiguration): readonly string[] {
   const { record, fileError, replacedNames, omittedNames } = configuration;
   const omitted = [...omittedNames, ...(record?.settings[MEMBER_SETTING] ? [MEMBER_SETTING] : [])];

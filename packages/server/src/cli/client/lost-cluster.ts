@@ -9,7 +9,6 @@ import {
 } from '../../provision/archive-config.ts';
 import { loadCommandSettings } from '../../settings/load.ts';
 import { loadServiceSettings } from '../../settings/service.ts';
-import { displayAddress } from '../commands/backup/locations.ts';
 import type { CommandContext } from '../context/command-context.ts';
 
 /**
@@ -28,6 +27,6 @@ export async function explainMissingCluster(
   const owner = await findOtherArchiveOwner(archive).catch((keyError: UnderstudyError) => keyError);
   if (typeof owner !== 'string') return owner ?? error;
   const how = describeHowToRestore(archive!.to!, member ? getMemberForm(member) : 'one-machine');
-  const details = { path: String(error.details['path']), archive: displayAddress(archive!.to!), owner, how };
+  const details = { path: String(error.details['path']), archive: archive!.to!, owner, how };
   return new UnderstudyError('cluster-lost', details, { cause: error });
 }

@@ -2,6 +2,7 @@
 
 export const RETENTION_PERIODS = ['weekly', 'monthly', 'yearly'] as const;
 export type RetentionPeriod = (typeof RETENTION_PERIODS)[number];
+export type PeriodCounts = Readonly<Record<RetentionPeriod, number>>;
 
 const DAY_MS = 86_400_000;
 /** 1970-01-01 was a Thursday. */
