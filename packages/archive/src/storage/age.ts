@@ -7,6 +7,7 @@
 // The header's MAC covers the label, and the `age` program ignores it. ARCHIVE is a random ID, and each KEY is the end
 // of a public key. The whole public key stays secret, because it suffices to forge an object.
 
+import { freeBuffer } from '@understudy/os';
 import { readFile, stat } from '@understudy/os/fs';
 import type { Stanza } from 'age-encryption';
 import { ArchiveError, sliceContent } from './storage.ts';
@@ -164,5 +165,7 @@ function toStream(content: Buffer): ReadableStream<Uint8Array> {
 async function collect(stream: ReadableStream<Uint8Array>): Promise<Buffer> {
   const parts: Uint8Array[] = [];
   for await (const part of stream) parts.push(part);
-  return Buffer.concat(parts);
+  const content = Buffer.concat(parts);
+  for (const part of parts) freeBuffer(part.buffer);
+  return content;
 }

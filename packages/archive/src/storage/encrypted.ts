@@ -45,6 +45,8 @@ export class EncryptedStorage implements ArchiveStorage {
   readonly #recordChanges = new SerialQueue();
   /** What `archive.json` said when it was last read. Null if it was missing, or has not been read. */
   #archive: { readonly id: string } | 'plain' | null = null;
+  /** Saves the key exchange when `archive.json` is read again, as it is before each write. */
+  #lastOwnerRecord: { readonly stored: Buffer; readonly hints: string; readonly object: DecryptedObject } | null = null;
   #recordCheck = { hints: '', validUntilMs: 0 };
 
   constructor(storage: ArchiveStorage, keyFile: string, readsPlainArchive: boolean) {
@@ -103,10 +105,10 @@ export class EncryptedStorage implements ArchiveStorage {
   }
 
   async #readOwnerRecord(): Promise<Buffer | null> {
+    // An unusable key file is reported even before an archive is begun with it.
+    const hints = (await this.#keyFile.readHints()).join();
     const stored = await this.#storage.read(OWNER_FILE);
     if (stored === null) {
-      // An unusable key file is reported before an archive is begun with it.
-      await this.#keyFile.readHints();
       this.#archive = null;
       return null;
     }
@@ -115,9 +117,12 @@ export class EncryptedStorage implements ArchiveStorage {
       this.#archive = 'plain';
       return stored;
     }
-    const { content, archiveId } = await this.#keyFile.decrypt(OWNER_FILE, stored);
-    this.#archive = { id: archiveId };
-    return content;
+    const last = this.#lastOwnerRecord;
+    const isKnown = last?.hints === hints && last.stored.equals(stored);
+    const object = isKnown ? last.object : await this.#keyFile.decrypt(OWNER_FILE, stored);
+    this.#lastOwnerRecord = { stored, hints, object };
+    this.#archive = { id: object.archiveId };
+    return object.content;
   }
 
   async #readEncrypted(name: string): Promise<DecryptedObject | null> {

@@ -33,7 +33,7 @@ import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
-import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
+import { buildArchiverOptions, findClusterKeyFile, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -266,12 +266,14 @@ export class Supervisor {
   #reportSettings(): ProcessSettings {
     const { store, ports, provider } = this.#options;
     const { state } = store.current;
+    const keyFile = findClusterKeyFile(state.archive, this.#options.settings);
     const actual = {
       httpPort: ports.http,
       replicas: Object.keys(state.members).length - 1,
       postgresMajor: provider.version.major,
       binDir: this.#options.settings.binDir && provider.binDirectory,
       'backups.to': state.archive?.to,
+      ...(keyFile && { 'backups.keyFile': keyFile }),
     };
     const inputs = {
       started: this.#options,
