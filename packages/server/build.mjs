@@ -30,6 +30,7 @@ const { metafile } = await build({
   entryPoints: [
     ...[...Object.keys(PROGRAMS), 'testing/index'].map(entryPoint),
     { in: '@aws-sdk/client-s3', out: 'aws-sdk' },
+    { in: join(dist, '../../archive/dist/storage/age-thread.js'), out: 'age-thread' },
   ],
   plugins: [separateAwsSdk],
   // The output is flat and as deep below the package root as the modules, so paths relative to import.meta.url still

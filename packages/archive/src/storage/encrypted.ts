@@ -5,7 +5,7 @@
 
 import { randomUUID } from 'node:crypto';
 import { SerialQueue } from '@understudy/os';
-import { type DecryptedObject, isEncrypted, KeyFile } from './age.ts';
+import { type DecryptedObject, isEncrypted, KeyFile } from './key-file.ts';
 import { ArchiveError, type ArchiveStorage, isOutageError, OWNER_FILE } from './storage.ts';
 
 /** A machine with an outdated key file may have written records meanwhile. */
