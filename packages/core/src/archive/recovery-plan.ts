@@ -120,7 +120,10 @@ export type RecoveryPlanResult =
  * @param backupId The backup to start from instead.
  */
 export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, backupId?: string): RecoveryPlanResult {
-  if (target.kind === 'backup') return planRecoveryOfBackup(listing, target.id);
+  if (target.kind === 'backup')
+    return backupId === undefined || backupId === target.id
+      ? planRecoveryOfBackup(listing, target.id)
+      : { ok: false, error: { kind: 'backup-unsuitable', id: backupId, suitableIds: [target.id] } };
   const { backups, position } = listing;
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
   if (target.kind === 'time' && target.atMs > position.atMs)

@@ -304,5 +304,8 @@ describe('damage', () => {
   it('a backup can be chosen if it precedes the target', () => {
     expect(planRecovery(LISTING, at(6000), 'a')).toMatchObject({ plan: { backup: { id: 'a' } } });
     expect(planRecovery(LISTING, at(4000), 'b')).toMatchObject({ error: { suitableIds: ['a'] } });
+    const ownMoment = { kind: 'backup', id: 'b', atMs: 0 } as const;
+    expect(planRecovery(LISTING, ownMoment, 'b')).toMatchObject({ plan: { backup: { id: 'b' } } });
+    expect(planRecovery(LISTING, ownMoment, 'a')).toMatchObject({ error: { suitableIds: ['b'] } });
   });
 });
