@@ -106,7 +106,7 @@ export async function restoreToPointInTime(
   options: PointInTimeRestoreOptions,
 ): Promise<RecoveryStopPoint> {
   const { plan, recoveryTarget: target, purpose, signal } = options;
-  const record = purpose?.kind === 'in-place' ? null : await readConfigurationRecord(archive, target, plan);
+  const record = await readConfigurationRecord(archive, target, plan, purpose);
   const {
     stopLsn,
     firstLaterTransaction: stoppedBefore,

@@ -81,14 +81,21 @@ export interface ConfigurationRecord extends ClusterConfiguration {
   readonly mayBeOutdated: boolean;
 }
 
-/** Returns null if the archive has no record that old. Throws `ArchiveError`. */
+/**
+ * Returns the record that the restore needs, or null if the archive has none that old. A restore in place keeps the
+ * present configuration, so it needs the newest record, and only if the original's files are lost. Throws `ArchiveError`.
+ */
 export async function readConfigurationRecord(
   archive: Archive,
   target: RecoveryTarget,
   plan: RecoveryPlan,
+  purpose: RestorePurpose | undefined,
 ): Promise<ConfigurationRecord | null> {
+  const isInPlace = purpose?.kind === 'in-place';
+  if (isInPlace && (await readIfExists(join(purpose.originalDirectory, 'pg_hba.conf'))) !== '') return null;
+  const moment: RecoveryTarget = isInPlace ? { kind: 'newest' } : target;
   const newestSequence = (await archive.readPosition())?.configuration;
-  const chosen = chooseConfiguration(await archive.listConfigurations(), newestSequence, target, plan);
+  const chosen = chooseConfiguration(await archive.listConfigurations(), newestSequence, moment, plan);
   return chosen && { ...(await archive.readConfiguration(chosen.object)), mayBeOutdated: chosen.mayBeOutdated };
 }
 
@@ -106,9 +113,11 @@ export async function configureRestoredData(
   const write = (name: string, text: string): Promise<void> =>
     writeFileAtomically(spec.account, join(directory, name), text);
   if (purpose.kind === 'in-place') {
+    if (record?.server) await writeUserConfigFiles(spec, directory, record.server.files);
     await copySettingsFiles(spec.account, purpose.originalDirectory, directory);
     await writeIsolatedServerSettings(spec, directory);
-    await write(DEFAULTS_FILE, await readIfExists(join(purpose.originalDirectory, DEFAULTS_FILE)));
+    const defaults = await readIfExists(join(purpose.originalDirectory, DEFAULTS_FILE));
+    if (defaults !== '') await write(DEFAULTS_FILE, defaults);
     return null;
   }
   const accessRules = record ? record.accessRules : findOriginalRules(await read('pg_hba.conf'));

@@ -1,6 +1,6 @@
 // A cluster on one machine loses its directory. test/long/everything-is-lost-guide.slow.test.ts covers several.
 
-import { appendFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { appendFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterEach, beforeEach, expect, it } from 'vitest';
@@ -147,6 +147,9 @@ it('every command leads to the restore, and the guide completes it', async () =>
     ]);
   }
 
+  writeYaml(`backups: { to: ${archive}, keyFile: lost.key }`);
+  expect((await cluster.command('status')).stderr.replace(/\s+/g, ' ')).toMatch(/keyFile.*no cluster.*--from/);
+
   // Without a replica, `whenAlone: block` must not keep the restored cluster from accepting writes.
   const place = (text: string): string => text.replaceAll('/mnt/backups/shop', archive);
   const settings = `data: ${cluster.data}\nreplicas: 0\nport: ${cluster.port}\nhttpPort: ${cluster.httpPort}\n`;
@@ -162,6 +165,33 @@ it('every command leads to the restore, and the guide completes it', async () =>
   expectSuccess(await cluster.up());
   expect(await query('DELETE FROM orders RETURNING *')).toBe('7');
   await cluster.waitForStatus('a backup in the new archive', ({ archive }) => archive?.oldestAtMs != null);
+});
+
+it('`up` warns that its cluster is empty if it cannot tell whether the archive exists', async () => {
+  mkdirSync(archive);
+  writeFileSync(join(archive, 'archive.json'), '{');
+  writeYaml(`replicas: 0\nbackups: { to: ${archive} }`);
+  const ports = ['--port', String(cluster.port), '--http-port', String(cluster.httpPort)];
+  const { stderr } = await cluster.command('up', '--detach', ...ports);
+  expect(stderr.replace(/\s+/g, ' ')).toMatch(new RegExp(`NEW AND EMPTY.*--from ${archive}`));
+});
+
+it('a restore in place takes the files from the archive if only the members are lost', async () => {
+  await start();
+  await setRules();
+  await command('config', 'set', 'timezone', 'Asia/Tokyo');
+  appendFileSync(join(cluster.memberDirectory('n1'), 'data', 'user.conf'), "temp_buffers = '9MB'\n");
+  await archiveAll();
+  await command('down');
+  rmSync(join(cluster.data, 'members'), { recursive: true });
+  await command('restore', '--to', 'latest', '--yes');
+  expectSuccess(await cluster.up());
+  const settings = await query("SELECT current_setting('timezone'), current_setting('temp_buffers')");
+  expect([settings, await admitsIntern(), await admitsIntern(cluster.memberPort)]).toEqual([
+    'Asia/Tokyo,9MB',
+    false,
+    false,
+  ]);
 });
 
 it('a restore names what a damaged or older archive lacks', async () => {

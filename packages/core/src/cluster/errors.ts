@@ -368,7 +368,7 @@ export const ERROR_CATALOG = {
   'not-healthy-yet': {
     message: 'The cluster is not healthy yet, and nothing has changed for {waited}: {summary}',
     action:
-      'It keeps running and trying. Watch it with `understudy status --watch`. `understudy events` and `understudy doctor` help to find the cause.',
+      'It keeps running and trying. Watch it with `understudy status --watch`. `understudy events` and `understudy doctor` help to find the cause. If a cluster on one machine has lost the data of every member, `understudy restore --to latest` takes it from the archive.',
     exit: 'timedOut',
   },
   'no-such-role': { message: 'No running {role}: {why}', action: 'See `understudy status`.', exit: 'noPrimary' },

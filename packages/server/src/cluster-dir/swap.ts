@@ -33,6 +33,8 @@ export async function beginDataSwap(
   replacement: RestoredMemberDirectory,
   previousDataDirectory: string,
 ): Promise<void> {
+  // The loss of this directory may be the reason for the restore.
+  if (!existsSync(members)) await ensureTraversableDirectory(members);
   await ensureTraversableDirectory(previousDataDirectory);
   await writeFileDurably(join(previousDataDirectory, 'state.json'), readFileSync(state, 'utf8'));
   await writeFileDurably(swapMarker, previousDataDirectory);

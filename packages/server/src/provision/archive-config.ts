@@ -29,6 +29,8 @@ import type { ServiceSettings } from '../settings/service.ts';
 const DISABLED = 'none';
 /** Stalled storage must not hold up the start of the cluster. */
 const OWNER_CHECK_STALL_TIMEOUT_MS = 2000;
+/** A member creates no cluster without an answer, so slow storage gets more time. */
+const CREATION_STALL_TIMEOUT_MS = 15_000;
 
 /**
  * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
@@ -97,28 +99,50 @@ export function foreignArchiveError(address: string, owner: string, form: Cluste
 }
 
 /**
- * Returns the name of the cluster whose archive is at this place, unless that is the given cluster. Returns null if the
- * storage is unreachable; the archiver reports that later. Throws `archive-key` if the key file cannot be used for it.
+ * Returns the name of the cluster whose archive is at this place, unless that is the given cluster. Throws
+ * `archive-key` if the key file cannot be used for it, and `archive-unusable` if the place cannot be read.
  */
-export async function findOtherArchiveOwner(archive: ArchiveSpec | undefined): Promise<string | null> {
+export async function findOtherArchiveOwner(
+  archive: ArchiveSpec | undefined,
+  stallTimeoutMs: number = OWNER_CHECK_STALL_TIMEOUT_MS,
+): Promise<string | null> {
   if (!archive?.to) return null;
   const { to: path, keyFile = null } = archive;
-  const existingArchive = await openArchiveStorage(path, keyFile, { stallTimeoutMs: OWNER_CHECK_STALL_TIMEOUT_MS })
+  const existingArchive = await openArchiveStorage(path, keyFile, { stallTimeoutMs })
     .then(storage => Archive.openIfExists(storage))
-    .catch((error: unknown) => {
-      if (!(error instanceof ArchiveError && error.code === 'archive-key')) return null;
-      throw new UnderstudyError('archive-key', { path, why: error.message }, { cause: error });
+    .catch((error: Error) => {
+      const code = error instanceof ArchiveError && error.code === 'archive-key' ? error.code : 'archive-unusable';
+      throw new UnderstudyError(code, { path, why: error.message }, { cause: error });
     });
   return existingArchive && existingArchive.owner.id !== archive.id ? existingArchive.owner.cluster : null;
 }
 
-/** Throws `archive-foreign` if {@link findOtherArchiveOwner} finds one. */
+/**
+ * Throws `archive-foreign` if {@link findOtherArchiveOwner} finds one, and `archive-key`. If the place cannot be read,
+ * the check passes and returns why; the archiver reports that later too. Otherwise returns null.
+ */
 export async function assertArchiveNotOwnedByOtherCluster(
   archive: ArchiveSpec | undefined,
   form: ClusterForm = 'one-machine',
-): Promise<void> {
-  const owner = await findOtherArchiveOwner(archive);
-  if (owner !== null) throw foreignArchiveError(archive!.to!, owner, form);
+): Promise<string | null> {
+  const owner = await findOtherArchiveOwner(archive).catch((error: UnderstudyError) => error);
+  if (owner === null) return null;
+  if (typeof owner === 'string') throw foreignArchiveError(archive!.to!, owner, form);
+  if (owner.code === 'archive-key') throw owner;
+  return String(owner.details['why']);
+}
+
+/**
+ * Returns why a member must not create an empty cluster with this archive, as a clause that follows "because", or null
+ * if the place has no archive.
+ */
+export async function findObstacleToEmptyCluster(archive: ArchiveSpec, form: ClusterForm): Promise<string | null> {
+  const owner = await findOtherArchiveOwner(archive, CREATION_STALL_TIMEOUT_MS).catch((error: Error) => error);
+  if (owner === null) return null;
+  const how = describeHowToRestore(archive.to!, form);
+  return typeof owner === 'string'
+    ? `\`backups.to\` has the archive of the cluster ${owner}. If no member has its data any more, ${how}`
+    : `\`backups.to\` may have the archive of a lost cluster. ${owner.message} For a new cluster, correct that. To restore a lost one, also ${how}`;
 }
 
 /**

@@ -25,8 +25,7 @@ import { listNamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import {
   assertArchiveNotOwnedByOtherCluster,
-  describeHowToRestore,
-  findOtherArchiveOwner,
+  findObstacleToEmptyCluster,
   getMemberForm,
   resolveArchiveSpec,
   resolveKeyFile,
@@ -81,19 +80,16 @@ export async function planBootstrap(
     };
   const initdb = restore === null && settings.standby.of === null;
   const archive = initdb ? resolveArchiveSpec(undefined, settings) : undefined;
-  // A member that joins an existing cluster must start even with a wrong key.
-  const owner = await findOtherArchiveOwner(archive).catch((error: Error) => error);
-  if (owner instanceof Error)
-    return { kind: 'wait', reason: `etcd has no cluster, and ${name} creates none. ${owner.message}` };
-  if (owner !== null)
-    return {
-      kind: 'wait',
-      reason: `etcd has no cluster, and ${name} creates no empty one, because \`backups.to\` has the archive of the cluster ${owner}. If no member has its data any more, ${describeHowToRestore(archive!.to!, getMemberForm(config))}`,
-    };
+  const findObstacle = async (): Promise<string | null> => {
+    const obstacle = await findObstacleToEmptyCluster(archive!, getMemberForm(config));
+    return obstacle && `etcd has no cluster, and ${name} creates no empty one, because ${obstacle}`;
+  };
+  const check = archive?.to ? { findObstacle } : {};
   if (initdb && initialMembers === null)
     return {
       kind: 'wait',
       reason: `etcd has no cluster, and ${name} creates none because its file does not set \`initialMembers\``,
+      ...check,
     };
   // A member with an empty disk cannot tell a new cluster from one whose etcd was emptied. In the second case the
   // members that have data refuse to join this state, so the creation never completes.
@@ -120,7 +116,7 @@ export async function planBootstrap(
   };
   // If etcd fails at the last moment, the data must not be fetched again.
   let initialState: Promise<ClusterState> | undefined;
-  return { kind: 'create', createState: () => (initialState ??= buildInitialState()) };
+  return { kind: 'create', createState: () => (initialState ??= buildInitialState()), ...check };
 }
 
 /**

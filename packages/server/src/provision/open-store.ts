@@ -9,14 +9,18 @@ import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 const RETRY_MS = 500;
 
 /** The action to take while etcd has no cluster: create its initial state, or wait. */
-export type BootstrapPlan =
+export type BootstrapPlan = (
   | { readonly kind: 'create'; readonly createState: () => Promise<ClusterState> }
   | {
       readonly kind: 'wait';
       readonly reason: string;
       /** Called each time that etcd has answered without a cluster. */
       readonly onWaiting?: (etcd: EtcdStoreOptions) => Promise<unknown>;
-    };
+    }
+) & {
+  /** Called each time that etcd has answered without a cluster. Returns a reason to wait, or null. */
+  readonly findObstacle?: () => Promise<string | null>;
+};
 
 /**
  * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
@@ -29,11 +33,12 @@ export async function openStoreWithRetry(
   onWait: (reason: string) => void,
 ): Promise<EtcdStore | null> {
   let lastMessage = '';
+  let mayCreate = bootstrap.findObstacle === undefined;
   while (!signal.aborted) {
     const options = await etcdOptionsWithCurrentCertificates(config);
     const storeOrReason = await EtcdStore.open(
       options,
-      bootstrap.kind === 'create' ? bootstrap.createState : null,
+      bootstrap.kind === 'create' && mayCreate ? bootstrap.createState : null,
       true,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;
@@ -43,7 +48,10 @@ export async function openStoreWithRetry(
     if (storeOrReason instanceof EtcdStore) return storeOrReason;
     if (signal.aborted) break;
     if (storeOrReason === null && bootstrap.kind === 'wait') await bootstrap.onWaiting?.(options).catch(() => null);
-    const message = storeOrReason ?? (bootstrap.kind === 'wait' ? bootstrap.reason : '');
+    const obstacle = storeOrReason ?? (await bootstrap.findObstacle?.()) ?? null;
+    mayCreate ||= obstacle === null;
+    if (obstacle === null && bootstrap.kind === 'create') continue;
+    const message = obstacle ?? (bootstrap.kind === 'wait' ? bootstrap.reason : '');
     if (message !== lastMessage) onWait(message);
     lastMessage = message;
     await sleep(RETRY_MS, signal);

@@ -41,7 +41,7 @@ import {
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { configureDurability } from '../settings/shared.ts';
-import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
+import { assertArchiveNotOwnedByOtherCluster, describeHowToRestore, resolveArchiveSpec } from './archive-config.ts';
 import {
   describeBinariesForMarker,
   type FoundInstallation,
@@ -155,7 +155,7 @@ export async function prepareNewOrExistingCluster(
   if (isNew) {
     if (loadedSettings.settings.standby.of !== null)
       await requireUsableStandbySource(loadedSettings.settings, installation, options);
-    await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, loadedSettings.settings));
+    await checkArchiveOfNewCluster(loadedSettings.settings, options);
     await chooseClusterPorts(loadedSettings, null);
   }
   for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
@@ -187,6 +187,19 @@ export async function prepareNewOrExistingCluster(
     await lock.release();
     throw error;
   }
+}
+
+/** Throws `archive-foreign` or `archive-key`, and warns if an empty cluster may be taking the place of a lost one. */
+async function checkArchiveOfNewCluster(
+  settings: Settings,
+  { origin, progress }: PrepareClusterOptions,
+): Promise<void> {
+  const archive = resolveArchiveSpec(undefined, settings);
+  const why = await assertArchiveNotOwnedByOtherCluster(archive);
+  if (why === null || !isInitializedHere(settings, origin)) return;
+  const how = describeHowToRestore(archive!.to!, 'one-machine');
+  const message = `THIS CLUSTER IS NEW AND EMPTY, and \`backups.to\` cannot be read (${why}). If it has the archive of a lost cluster, make it readable, run \`understudy destroy\`, ${how}`;
+  progress({ kind: 'step', step: 'restore', state: 'warning', message });
 }
 
 /** The content of `paths.copyMarker` while a cluster is created without any source or `init` files. */

@@ -24,9 +24,12 @@ export async function explainMissingCluster(
   const member = file ? await loadServiceSettings(context.cwd, file, context.env).catch(() => null) : null;
   const config = member ?? (await loadCommandSettings(context, 'up').catch(() => null));
   const archive = config ? resolveArchiveSpec(undefined, config.settings) : undefined;
-  const owner = await findOtherArchiveOwner(archive).catch((keyError: UnderstudyError) => keyError);
-  if (typeof owner !== 'string') return owner ?? error;
+  const owner = await findOtherArchiveOwner(archive).catch((failure: UnderstudyError) => failure);
+  if (owner === null || (typeof owner !== 'string' && owner.code !== 'archive-key')) return error;
   const how = describeHowToRestore(archive!.to!, member ? getMemberForm(member) : 'one-machine');
-  const details = { path: String(error.details['path']), archive: archive!.to!, owner, how };
-  return new UnderstudyError('cluster-lost', details, { cause: error });
+  const [path, address] = [String(error.details['path']), archive!.to!];
+  if (typeof owner === 'string')
+    return new UnderstudyError('cluster-lost', { path, archive: address, owner, how }, { cause: error });
+  const why = `${owner.details['why']}. There is no cluster in ${path}. To restore one with the right key, ${how}`;
+  return new UnderstudyError('archive-key', { path: address, why }, { cause: error });
 }
