@@ -362,10 +362,14 @@ export class BackupScheduler {
     const listing = await archive.readListing();
     const backups = [...(listing.standaloneBackups ?? []), ...listing.backups];
     const expired = findExpiredObjects({ ...listing, damagedIds }, this.#options, Date.now());
-    // A backup whose record cannot be read goes with the first later backup that expires.
-    const unreadable = damagedIds.filter(
-      id => !backups.some(backup => backup.id === id) && expired.backups.some(backup => backup.id > id),
+    const { unreadableIds, standaloneIds } = await archive.readBackupInventory();
+    // A backup whose record cannot be read goes with the first later backup that expires. A standalone one cannot be
+    // taken again, so it stays until the operator repairs or deletes it, with whatever may be its WAL and configuration.
+    const unreadable = unreadableIds.filter(
+      id => !standaloneIds.includes(id) && expired.backups.some(backup => backup.id > id),
     );
+    const keepsOldObjects = unreadableIds.some(id => standaloneIds.includes(id));
+    const firstLsn = keepsOldObjects ? (listing.backups[0]?.startLsn ?? 0n) : 0n;
     const keep = formatDuration(this.#options.retentionMs);
     for (const id of [...expired.backups.map(backup => backup.id), ...unreadable]) {
       await archive.removeBackup(id);
@@ -375,8 +379,8 @@ export class BackupScheduler {
       this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because ${why}.`);
     }
     for (const { id } of expired.newStandaloneBackups) await archive.markStandalone(id);
-    for (const { name } of expired.wal) await archive.storage.remove(name);
-    const retained = backups.filter(backup => !expired.backups.includes(backup));
+    for (const { name, endLsn } of expired.wal) if (endLsn > firstLsn) await archive.storage.remove(name);
+    const retained = keepsOldObjects ? [] : backups.filter(backup => !expired.backups.includes(backup));
     for (const object of findExpiredConfigurations(await archive.listConfigurations(), retained))
       await archive.storage.remove(configurationObjectName(object));
     for (const id of await archive.listUnfinishedBackups())

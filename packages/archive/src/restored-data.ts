@@ -83,7 +83,8 @@ export interface ConfigurationRecord extends ClusterConfiguration {
 
 /**
  * Returns the record that the restore needs, or null if the archive has none that old. A restore in place keeps the
- * present configuration, so it needs the newest record, and only if the original's files are lost. Throws `ArchiveError`.
+ * present configuration, so it needs the newest record, and only if the original's files are lost. Throws
+ * `ArchiveError`.
  */
 export async function readConfigurationRecord(
   archive: Archive,

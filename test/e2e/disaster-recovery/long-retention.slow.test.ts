@@ -2,7 +2,7 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
-import type { ListedBackup } from '../../../packages/server/src/cli/commands/backup/list.ts';
+import type { BackupRetention } from '../../../packages/server/src/cli/commands/backup/list.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { until } from '../../support/wait.ts';
@@ -24,7 +24,7 @@ it('G12: a monthly backup outlasts its WAL, raises no alarm, and restores its ow
     expectSuccess(result);
     return result.stdout;
   };
-  const list = async (): Promise<ListedBackup[]> => JSON.parse(await command('backup', 'list', '--json')).backups;
+  const list = async (): Promise<BackupRetention[]> => JSON.parse(await command('backup', 'list', '--json')).retention;
   const takeBackup = async (n: number): Promise<void> => {
     await query(cluster.url, `CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (${n})`);
     await command('backup', 'create');
@@ -62,13 +62,21 @@ it('G12: a monthly backup outlasts its WAL, raises no alarm, and restores its ow
   expect(await command('backup', 'verify')).toContain('is complete');
   expect(await cluster.status()).toMatchObject({ verdict: 'healthy', archive: { why: null, oldestAtMs: times[4] } });
 
+  // A record can come back, as from a bucket's earlier version, so its backup must stay complete meanwhile.
+  const recordPath = join(archive, 'base', ids[1]!, 'backup.json');
+  const record = readFileSync(recordPath);
+  writeFileSync(recordPath, '{');
+  await command('config', 'set', 'backups.testRestoreEvery', '8d');
+  await cluster.waitForStatus('a backup in its place', ({ archive }) => (archive?.lastBackupAtMs ?? 0) > times[4]!);
+  writeFileSync(recordPath, record);
+
   const between = await cluster.command('fork', '--at', new Date(times[3]!).toISOString());
   expect(between.stderr.replace(/\s+/g, ' ')).toContain('whose ID can be given as the time');
   await command('fork', '--at', ids[1]!, '--into', fork.data);
   expect(await query((await fork.command('url')).stdout.trim(), 'SELECT max(n) FROM t')).toBe(1);
   await command('restore', '--to', ids[2]!, '--yes');
   expect(await query(cluster.url, 'SELECT max(n) FROM t')).toBe(2);
-  await cluster.waitForStatus('a backup of the restored data', ({ archive }) => archive!.oldestAtMs! > times[4]!);
+  await cluster.waitForStatus('a backup of the restored data', ({ archive }) => (archive?.oldestAtMs ?? 0) > times[4]!);
   await cluster.waitUntilHealthy();
   expect(await command('backup', 'verify')).toContain('is complete');
 

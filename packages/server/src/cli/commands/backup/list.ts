@@ -14,24 +14,32 @@ export interface BackupListOptions extends CommonCliOptions {
 }
 
 /** A backup as `--json` prints it. `archive` is the directory or bucket to give to `up --from`. */
-export interface ListedBackup extends Omit<BackupRecord, 'pieces'> {
-  readonly archive: string;
-  readonly cluster: string;
+export type ListedBackup = Omit<BackupRecord, 'pieces'> & { readonly archive: string; readonly cluster: string };
+
+/** An entry of `retention`, which `--json` prints in the order of `backups`. */
+export interface BackupRetention {
+  readonly id: string;
   /** Empty if the backup is due for deletion. Absent if no cluster's policy applies to it. */
   readonly kept?: readonly Omit<Retention, 'backup'>[];
   /** True if the backup restores only its own moment, because the WAL after it has expired. */
   readonly isStandalone?: true;
 }
 
+interface Entry {
+  readonly backup: ListedBackup;
+  readonly retention: BackupRetention;
+}
+
 export async function run(context: CommandContext, options: BackupListOptions): Promise<ExitCode> {
   const location = await resolveBackupLocation(context, options, options.place);
-  const backups: ListedBackup[] = [];
+  const entries: Entry[] = [];
   const state = location.isClusterArchive ? location.state : null;
   for (const archive of await openArchives(location))
-    backups.push(...(await translateArchiveErrors(archive.storage.displayName, () => listBackups(archive, state))));
-  backups.sort((a, b) => a.endedAtMs - b.endedAtMs);
-  if (options.json) context.terminal.out(`${JSON.stringify({ backups })}\n`);
-  else if (backups.length > 0) context.terminal.out(backups.map(formatBackupLine).join(''));
+    entries.push(...(await translateArchiveErrors(archive.storage.displayName, () => listBackups(archive, state))));
+  entries.sort((a, b) => a.backup.endedAtMs - b.backup.endedAtMs);
+  const json = { backups: entries.map(({ backup }) => backup), retention: entries.map(({ retention }) => retention) };
+  if (options.json) context.terminal.out(`${JSON.stringify(json)}\n`);
+  else if (entries.length > 0) context.terminal.out(entries.map(formatBackupLine).join(''));
   else
     context.terminal.err(
       `There is no backup in ${displayAddress(location.address)}. \`understudy backup create\` creates one.\n`,
@@ -39,7 +47,7 @@ export async function run(context: CommandContext, options: BackupListOptions): 
   return EXIT_CODES.ok;
 }
 
-async function listBackups(archive: Archive, state: ClusterState | null): Promise<readonly ListedBackup[]> {
+async function listBackups(archive: Archive, state: ClusterState | null): Promise<readonly Entry[]> {
   const listing = await archive.readListing();
   // A single backup is unfinished until it has a position.
   if (listing.position === null) return [];
@@ -48,9 +56,12 @@ async function listBackups(archive: Archive, state: ClusterState | null): Promis
   const policy = await findPolicy(archive, state);
   const retentions = policy && listRetentions({ ...listing, damagedIds }, policy, Date.now());
   return records.map(record => ({
-    ...toListedBackup(archive.storage.displayName, archive.owner.cluster, record),
-    ...(retentions && { kept: retentions.flatMap(({ backup, ...rest }) => (backup.id === record.id ? rest : [])) }),
-    ...(standaloneIds.includes(record.id) && { isStandalone: true }),
+    backup: toListedBackup(archive.storage.displayName, archive.owner.cluster, record),
+    retention: {
+      id: record.id,
+      ...(retentions && { kept: retentions.flatMap(({ backup, ...rest }) => (backup.id === record.id ? rest : [])) }),
+      ...(standaloneIds.includes(record.id) && { isStandalone: true }),
+    },
   }));
 }
 
@@ -74,13 +85,13 @@ export function toListedBackup(archive: string, cluster: string, record: BackupR
 
 const formatTime = (atMs: number): string => new Date(atMs).toISOString().replace('T', ' ').slice(0, 19);
 
-function formatBackupLine(backup: ListedBackup): string {
+function formatBackupLine({ backup, retention }: Entry): string {
   const { id, archive, endedAtMs, bytes, basedOn, cluster, serverVersion, timeline } = backup;
   const kind = basedOn === undefined ? 'full' : 'incremental';
-  return `${formatTime(endedAtMs)} UTC  ${formatBytes(bytes).padStart(9)}  ${kind.padEnd(11)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline}  ${id}  ${archive}${describeRetention(backup)}\n`;
+  return `${formatTime(endedAtMs)} UTC  ${formatBytes(bytes).padStart(9)}  ${kind.padEnd(11)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline}  ${id}  ${archive}${describeRetention(retention)}\n`;
 }
 
-function describeRetention({ kept, isStandalone }: ListedBackup): string {
+function describeRetention({ kept, isStandalone }: BackupRetention): string {
   if (kept === undefined) return '';
   if (kept.length === 0) return '  expired';
   const reasons = kept.map(({ reason }) => (reason === 'window' ? 'backups.keep' : reason)).join(', ');
