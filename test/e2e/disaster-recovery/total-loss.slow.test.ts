@@ -148,7 +148,7 @@ it('every command leads to the restore, and the guide completes it', async () =>
   }
 
   writeYaml(`backups: { to: ${archive}, keyFile: lost.key }`);
-  expect((await cluster.command('status')).stderr.replace(/\s+/g, ' ')).toMatch(/keyFile.*no cluster.*--from/);
+  expect((await cluster.command('status')).stderr.replace(/\s+/g, ' ')).toMatch(/key file.*no cluster.*--from/);
 
   // Without a replica, `whenAlone: block` must not keep the restored cluster from accepting writes.
   const place = (text: string): string => text.replaceAll('/mnt/backups/shop', archive);

@@ -121,8 +121,8 @@ export async function planBootstrap(
 
 /**
  * Restores the member's data directory from the archive or the running server, and returns its system identifier and
- * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign` or
- * `moment-unreachable`.
+ * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign`,
+ * `backup-version` or `moment-unreachable`.
  */
 async function restoreData(
   config: ServiceSettings,
@@ -136,6 +136,10 @@ async function restoreData(
   const origin = isConnectionUrl(from)
     ? null
     : await resolveDataOrigin({ kind: 'archive', from, keyFile, target: at, backupId: backup });
+  if (origin?.kind === 'archive' && origin.major && origin.major !== provider.version.major)
+    throw new UnderstudyError('backup-version', {
+      why: `it is of PostgreSQL ${origin.major}, and the programs are ${provider.version.text}`,
+    });
   const { dataDirectory } = memberPaths(agent.directory);
   if ((await isAccessible(dataDirectory)) && !(await isAccessible(paths.copyMarker)))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
