@@ -75,7 +75,7 @@ describe.runIf(has('micromamba'))('across a major upgrade', { timeout: TIMEOUT_M
     expect(await show(cluster, 'replica', 'work_mem', 'random_page_cost', 'seq_page_cost')).toBe('12MB 2 3');
   });
 
-  it('G12: a fork leaves out and names the settings that the old version lacks', async () => {
+  it('G12: a fork has the settings of its moment, and names what the old version lacks of the present file', async () => {
     for (const entry of Object.entries(NEW_SETTINGS)) expectSuccess(await cluster.command('config', 'set', ...entry));
     writeFileSync(join(cluster.parent, 'understudy.yaml'), NEW_FILE);
     await until('the reload', async () => (await show(cluster, 'primary', 'temp_buffers')) === '9MB');
@@ -83,11 +83,8 @@ describe.runIf(has('micromamba'))('across a major upgrade', { timeout: TIMEOUT_M
     onTestFinished(() => fork.destroy());
     const result = await cluster.command('fork', '--at', before, '--into', fork.data);
     expectSuccess(result);
-    for (const name of [...Object.keys(NEW_SETTINGS), 'autovacuum_vacuum_max_threshold'])
-      expect(result.stderr).toContain(name);
-    expect(await show(fork, 'primary', 'shared_preload_libraries', 'temp_buffers', 'work_mem')).toBe(
-      'auto_explain 9MB 11MB',
-    );
+    expect(result.stderr).toContain('autovacuum_vacuum_max_threshold');
+    expect(await show(fork, 'primary', 'shared_preload_libraries', 'temp_buffers', 'work_mem')).toBe(' 9MB 4MB');
   });
 
   it("G12: a cluster from the archive starts, and restarts, with the new version's understudy.yaml", async () => {
