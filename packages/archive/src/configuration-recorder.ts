@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ClusterConfiguration } from '@understudy/core/archive';
-import { readServerConfiguration } from '@understudy/postgres/config';
+import { readLastEditTime, readServerConfiguration } from '@understudy/postgres/config';
 import type { Archive } from './archive.ts';
 import { nullIfDamaged } from './storage/storage.ts';
 
@@ -49,8 +49,9 @@ export class ConfigurationRecorder {
     const current = this.#current;
     if (current === null) return newest.sequence;
     const server = dataDirectory && (await readServerConfiguration(dataDirectory, current.postgres));
+    const editedAtMs = Math.min(Date.now(), dataDirectory ? await readLastEditTime(dataDirectory) : Infinity);
     // If only the files have changed, nothing is pending.
-    for (const change of [...this.#pending, { configuration: this.#current!, atMs: Date.now() }]) {
+    for (const change of [...this.#pending, { configuration: this.#current!, atMs: editedAtMs }]) {
       const configuration = { ...change.configuration, ...(server && { server }) };
       if (!isDeepStrictEqual(configuration, newest.configuration)) {
         const sequence: number = newest.sequence + (this.#hasDroppedChanges ? 2 : 1);

@@ -32,5 +32,10 @@ export { findSettingDeviations } from './config/settings-in-force.ts';
 export { type SettingsReport } from './config/settings-report.ts';
 export { type ServerSpec, superuserEndpointOfMember } from './config/spec.ts';
 export { toSynchronousStandbyNames } from './config/synchronous-names.ts';
-export { findConfigFileError, readServerConfiguration, writeUserConfigFiles } from './config/user-config-files.ts';
+export {
+  findConfigFileError,
+  readLastEditTime,
+  readServerConfiguration,
+  writeUserConfigFiles,
+} from './config/user-config-files.ts';
 export { hasLocale, listReloadableSettings, validateSettings } from './config/validate.ts';

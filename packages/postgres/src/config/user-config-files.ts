@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import type { ServerConfiguration } from '@understudy/core/archive';
 import type { SettingChanges } from '@understudy/core/cluster';
 import { runCommand, writeFileAtomically } from '@understudy/os';
-import { readFile } from '@understudy/os/fs';
+import { readFile, stat } from '@understudy/os/fs';
 import { parseAutoConf } from './auto-conf.ts';
 import { withoutAccessBlock } from './member-hba.ts';
 import { LAST_DEFAULT_SETTING } from './settings.ts';
@@ -13,6 +13,7 @@ import { parseSettingName, removeSettingLines, USER_CONFIG_FILES } from './setti
 import type { ServerSpec } from './spec.ts';
 
 const TIMEOUT_MS = 10_000;
+const DEFAULTS_FILE = 'understudy-defaults.conf';
 
 /**
  * Leaves out what the agent writes for the cluster's access rules and `clusterSettings`, and a file that cannot be
@@ -29,10 +30,16 @@ export async function readServerConfiguration(
     if (name === 'postgresql.auto.conf') files[name] = removeSettingLines(text, new Set(Object.keys(clusterSettings)));
     else files[name] = name === 'pg_hba.conf' ? withoutAccessBlock(text) : text;
   }
-  const defaults = await readFile(join(dataDirectory, 'understudy-defaults.conf'), 'utf8').catch(() => '');
+  const defaults = await readFile(join(dataDirectory, DEFAULTS_FILE), 'utf8').catch(() => '');
   const lines = defaults.split('\n');
   const ownLines = lines.findIndex(line => parseSettingName(line) === LAST_DEFAULT_SETTING) + 1;
   return { postgres: parseAutoConf(ownLines === 0 ? '' : lines.slice(ownLines).join('\n')), files };
+}
+
+/** Returns when one of the files of {@link readServerConfiguration} last changed, in Unix milliseconds, or 0. */
+export async function readLastEditTime(dataDirectory: string): Promise<number> {
+  const stats = [...USER_CONFIG_FILES, DEFAULTS_FILE].map(name => stat(join(dataDirectory, name)).catch(() => null));
+  return Math.floor(Math.max(...(await Promise.all(stats)).map(each => each?.ctimeMs ?? 0)));
 }
 
 /** Writes `ServerConfiguration.files`. Unknown names are ignored, because they come from an archive. */
