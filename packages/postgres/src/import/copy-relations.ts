@@ -26,6 +26,9 @@ export interface Relation {
 export const IS_DUMPED_SQL: string = `relpersistence <> 't' AND (filter IS NOT NULL
   OR NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))`;
 
+/** A replica has no contents for these, and refuses to read them. */
+export const IS_UNREADABLE_SQL = "relpersistence = 'u' AND pg_is_in_recovery()";
+
 /**
  * Like pg_dump, a logical copy applies an extension's condition for the rows of its table, and loads through the root
  * if a table is partitioned by the hash of an enum, which depends on OIDs. The column lists are needed because the
@@ -43,7 +46,7 @@ const relationsSql = (isLogical: boolean): string => `SELECT c.oid, c.oid::regcl
         JOIN pg_opclass o ON o.oid = ANY (partclass) WHERE partstrat = 'h' AND opcname = 'enum_ops')
       THEN pg_partition_root(c.oid) ELSE c.oid::regclass END
   ) details (columns, filter, destination)
-  WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND ${isLogical ? IS_DUMPED_SQL : "relpersistence = 'u'"} ORDER BY c.oid`;
+  WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND ${isLogical ? `${IS_DUMPED_SQL} AND NOT (${IS_UNREADABLE_SQL})` : "relpersistence = 'u'"} ORDER BY c.oid`;
 
 /**
  * Lists the relations whose contents a copy lacks: all after a logical copy of the schema, and the unlogged ones after
@@ -63,7 +66,12 @@ export async function listRelations(
   return rows.map(row => ({ ...row, destination: row['destination'] ?? null }));
 }
 
-function withSession<T>(endpoint: Endpoint, signal: AbortSignal, use: (session: Connection) => Promise<T>): Promise<T> {
+/** Calls `use` with a session that prints and reads values in the same formats on every server. */
+export function withCopySession<T>(
+  endpoint: Endpoint,
+  signal: AbortSignal,
+  use: (session: Connection) => Promise<T>,
+): Promise<T> {
   const options = { timeoutMs: null, applicationName: 'understudy_copy', signal };
   return withConnection({ ...endpoint, protocol: 'sql' }, options, async session => {
     await session.query(FORMAT_SQL);
@@ -77,7 +85,7 @@ export function withSnapshot(
   signal: AbortSignal,
   use: (from: Connection) => Promise<void>,
 ): Promise<void> {
-  return withSession(source, signal, async from => {
+  return withCopySession(source, signal, async from => {
     await from.query(`${REFUSE_VIEWS_SQL}; SET lock_timeout = '1min'; SET tcp_keepalives_idle = 30`);
     await from.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
     await use(from);
@@ -106,7 +114,7 @@ export async function copyRelations(
   ).map(({ owner = null }) => owner);
   await from.query('SELECT 1; SAVEPOINT start');
   const copyAllOf = (owner: string | null, login: Endpoint): Promise<void> =>
-    withSession(login, signal, async to => {
+    withCopySession(login, signal, async to => {
       if (owner !== null) await to.query(`SET ROLE ${owner}`);
       for (const relation of relations.filter((_, i) => owners[i] === owner)) {
         const { name, copyOut, copyIn } = relation;

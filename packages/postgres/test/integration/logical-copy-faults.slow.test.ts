@@ -1,5 +1,6 @@
 import { once } from 'node:events';
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
+import type { CopyDifference } from '@understudy/core/import';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import {
   CREDENTIALS,
@@ -9,6 +10,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { expectSuccess, run } from '../../../../test/support/program.ts';
 import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
 import type { ImportStreamingOptions } from '../../src/datadir/import-streaming.ts';
@@ -35,7 +37,11 @@ async function startLink(port: number) {
     servers.add(server.on('error', () => undefined));
     client.on('data', bytes => {
       link.isDown ||= link.failsAt !== null && bytes.includes(link.failsAt);
-      if (!link.isDown) server.write(bytes);
+      if (link.isDown) return;
+      const { beforeRequest } = link;
+      if (beforeRequest === null) return void server.write(bytes);
+      client.pause();
+      void beforeRequest(String(bytes)).then(() => server.write(bytes, () => client.resume()));
     });
     server.on('data', bytes => link.isDown || client.write(bytes)).on('close', () => client.end());
     client.on('close', () => clients.delete(client) && server.end());
@@ -45,6 +51,7 @@ async function startLink(port: number) {
     port: (listener.address() as AddressInfo).port,
     isDown: false,
     failsAt: null as string | null,
+    beforeRequest: null as ((text: string) => Promise<void>) | null,
     /** Only the clients learn that their connections are lost. */
     restore(): void {
       for (const client of clients) client.destroy();
@@ -65,16 +72,22 @@ async function start({ server }: TestMember): Promise<void> {
 }
 
 /** Starts a source with this schema, and a copy of it. */
-async function startCopy(schema: string, { follows = true, hasCron = false } = {}) {
+async function startCopy(schema: string, { follows = true, hasCron = false, isReplica = false } = {}) {
   const [older, newer] = [await createSandbox('system'), await createSandbox(hasCron ? 'system' : 'embedded')];
   onTestFinished(() => older.close().then(() => newer.close()));
   const settings = hasCron ? { shared_preload_libraries: 'pg_cron', 'cron.max_running_jobs': '0' } : {};
   const [old, member] = [await older.member('old', 30, { operatorSettings: settings }), await newer.member('new')];
   await startPrimary(old);
   await sql(old, schema);
+  if (isReplica) {
+    await old.server.fence();
+    await old.server.start({ role: 'replica', upstream: null });
+    await old.server.waitUntilReady(60_000);
+  }
   const link = await startLink(old.spec.settings.port);
   const giveUp = new AbortController();
   const notes: string[] = [];
+  const differences: CopyDifference[] = [];
   let obstacle: string | null = null;
   let hasBegun = false;
   let request: { readonly isDryRun: boolean; readonly resolve: (answer: string) => void } | null = null;
@@ -93,15 +106,16 @@ async function startCopy(schema: string, { follows = true, hasCron = false } = {
     onCutoverRefused: async reason => void answer(reason),
   };
   const source = { host: '127.0.0.1', port: link.port, database: 'postgres', password: CREDENTIALS.superuser };
-  const ended = runLogicalImport(member.spec, source, {
+  const result = runLogicalImport(member.spec, source, {
     pgDumpDirectory: older.provider.binDirectory,
     getInheritedSettings: () => settings,
     followOptions: follows ? followOptions : null,
     onCopySize: () => undefined,
     onNote: note => notes.push(note),
-    onDifferences: async () => undefined,
+    onDifferences: async found => void differences.push(...found),
     signal: giveUp.signal,
-  }).then(() => 'done');
+  });
+  const ended = result.then(() => 'done');
   const abort = async (): Promise<void> => {
     giveUp.abort();
     await ended.catch(() => undefined);
@@ -117,6 +131,8 @@ async function startCopy(schema: string, { follows = true, hasCron = false } = {
     member,
     link,
     notes,
+    differences,
+    result,
     abort,
     run: async (...statements: string[]) => {
       for (const statement of statements) await sql(old, statement);
@@ -156,7 +172,78 @@ describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () 
     await copy.reports(null);
     await copy.run('INSERT INTO b (n) VALUES (3)');
     await copy.expectSameAfterCutover();
-    expect(copy.notes).toEqual([expect.stringContaining('The old server has restarted while the copy followed')]);
+    expect(copy.notes).toEqual([expect.stringMatching(/has restarted, .* 4 tables are equal/)]);
+  });
+
+  test('G14: copies the tables again that differ after a restore of the old server, and only those', async () => {
+    const copy = await startCopy(tables('same', 'undone', 'missed'));
+    await copy.begun();
+    const data = copy.old.spec.paths.dataDirectory;
+    await copy.old.server.fence();
+    expectSuccess(await run('cp', ['-a', data, `${data}.snapshot`]));
+    await start(copy.old);
+    await copy.run('UPDATE undone SET n = 7');
+    expect(await copy.dryRun()).toBe('allowed');
+    // The restored server is past its old position before the copy reaches it again.
+    copy.link.isDown = true;
+    await copy.old.server.fence();
+    expectSuccess(await run('sh', ['-c', 'rm -r "$0" && mv "$0.snapshot" "$0"', data]));
+    await start(copy.old);
+    await copy.run('INSERT INTO missed (n) VALUES (3)', 'SELECT pg_switch_wal()');
+    copy.link.restore();
+    await copy.reports(null);
+    expect(await copy.dryRun()).toBe('allowed');
+    expect(copy.notes).toContainEqual(
+      expect.stringMatching(/have other rows .*: postgres.public.undone$|missed, .*undone$|undone, .*missed$/),
+    );
+    await copy.expectSameAfterCutover();
+    expect(copy.notes.join()).not.toContain('public.same');
+  });
+
+  test('compares a table at the cutover if it was written to during the dry run', async () => {
+    const copy = await startCopy(tables('quiet', 'busy'));
+    await copy.begun();
+    await copy.old.server.fence();
+    await start(copy.old);
+    await copy.reports(null);
+    copy.link.beforeRequest = async text => {
+      if (/FROM ONLY "public"."busy"/.test(text)) await copy.run('UPDATE busy SET n = n + 1');
+      else if (text.includes('pg_logical_emit_message')) await copy.run('UPDATE busy SET n = n + 1');
+    };
+    expect(await copy.dryRun()).toBe('allowed');
+    expect(copy.notes).toEqual([expect.stringMatching(/during the cutover .*: postgres.public.busy$/)]);
+    expect(await copy.cutOver()).toMatch(/still being written to/);
+    copy.link.beforeRequest = null;
+    await copy.expectSameAfterCutover();
+    expect(copy.notes.at(-1)).toContain('are equal');
+  });
+
+  test('of a replica names the unlogged tables and sequences, and has the rest', async () => {
+    const schema = `${tables('a')} CREATE UNLOGGED TABLE cache (id serial)`;
+    const copy = await startCopy(schema, { follows: false, isReplica: true });
+    expect((await copy.result).uncopiedRelations.map(({ name }) => name).sort()).toEqual([
+      'public.cache (database postgres)',
+      'public.cache_id_seq (database postgres)',
+    ]);
+    await start(copy.member);
+    expect(await sql(copy.member, 'TABLE a')).toHaveLength(2);
+  });
+
+  test('G14: names the internal triggers that a dump leaves out', async () => {
+    const copy = await startCopy(
+      `${tables('a')} CREATE TABLE b (id int REFERENCES a); CREATE TABLE c (id int REFERENCES a); ALTER TABLE c DISABLE TRIGGER ALL;
+       CREATE FUNCTION maintain() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+       CREATE TRIGGER own AFTER INSERT ON a EXECUTE FUNCTION maintain(); UPDATE pg_trigger SET tgisinternal = true WHERE tgname = 'own'`,
+      { follows: false },
+    );
+    await copy.begun();
+    expect(copy.differences).toEqual([
+      { change: 'lost disabled triggers', objects: [expect.stringContaining('c_id_fkey')] },
+      {
+        change: 'lost the internal triggers that call public.maintain',
+        objects: [expect.stringContaining('public.a ')],
+      },
+    ]);
   });
 
   test('names each obstacle and refuses the cutover, until the obstacle is removed', async () => {

@@ -9,6 +9,7 @@ import { type Endpoint, getFirstRow } from '../../client/connection.ts';
 import { REFUSE_VIEWS_SQL, UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
 import { runStatements, tableVersionsSql, USER_TABLES_SQL } from './catalog.ts';
+import { prepareDigestQueries, readDigests } from './row-digests.ts';
 
 const QUOTE_SQL = 'SET quote_all_identifiers = on';
 
@@ -21,6 +22,11 @@ interface FollowedTable {
 
 /** Transactions before `horizon` had ended when the version was read. */
 type ObservedVersion = TableVersion & { readonly horizon: string; readonly isUnpublished: boolean };
+
+export interface RowComparison {
+  readonly equalCount: number;
+  readonly busy: string | null;
+}
 
 export interface FollowedTablesOptions {
   readonly source: Endpoint;
@@ -35,6 +41,8 @@ export class FollowedTables {
   readonly #options: FollowedTablesOptions;
   readonly #followed = new Map<string, FollowedTable>();
   readonly #deferred: string[] = [];
+  /** The followed tables whose rows have not been seen to be equal since the source last restarted. */
+  #unverified = new Set<string>();
   readonly #withPlaceholders = new Set<string>();
   readonly #dropStatements: string[] = [];
 
@@ -88,6 +96,44 @@ export class FollowedTables {
       else table.version = { ...version, columns: version.columns.slice(0, table.version.columns.length) };
     }
     this.#defer(changed, 'were altered or taken out of the publication');
+  }
+
+  /** Call this when the source has restarted, because it may have been restored to an earlier state. */
+  requireComparison(): void {
+    this.#unverified = new Set(this.#followed.keys());
+  }
+
+  /**
+   * Compares the rows of the tables that need it, and defers those that differ. `catchUp` must wait until the target
+   * has what the source has committed. Returns the number of equal tables, and the tables that were written to
+   * meanwhile, as a text with their size. Those still need the comparison.
+   */
+  async compareRows(catchUp: () => Promise<void>, signal: AbortSignal): Promise<RowComparison> {
+    const { source, target } = this.#options;
+    // Another restart replaces the set, and with it all results of this call.
+    const unverified = this.#unverified;
+    for (const name of unverified) if (!this.#followed.has(name)) unverified.delete(name);
+    if (unverified.size === 0) return { equalCount: 0, busy: null };
+    const queries = await prepareDigestQueries(source, unverified, signal);
+    const before = await readDigests(source, queries, signal);
+    await catchUp();
+    const copied = await readDigests(target, queries, signal);
+    const unequal = new Map([...queries].filter(([name]) => before.get(name) !== copied.get(name)));
+    const after = await readDigests(source, unequal, signal);
+    const busy = [...unequal.keys()].filter(name => after.get(name) !== before.get(name));
+    const rest = [...unverified].filter(name => !busy.includes(name));
+    for (const name of rest) unverified.delete(name);
+    const isFollowed = (name: string): boolean => this.#followed.has(name);
+    this.#defer(
+      rest.filter(name => !queries.has(name)).filter(isFollowed),
+      "cannot be compared after the old server's restart",
+    );
+    this.#defer(
+      rest.filter(name => unequal.has(name)).filter(isFollowed),
+      'have other rows than on the old server since its restart, as after a restore from a snapshot',
+    );
+    const stillBusy = busy.filter(isFollowed);
+    return { equalCount: queries.size - unequal.size, busy: stillBusy.length > 0 ? this.#describe(stillBusy) : null };
   }
 
   /**
@@ -146,11 +192,14 @@ export class FollowedTables {
 
   #defer(names: readonly string[], reason: string): void {
     if (names.length === 0) return;
-    const { source, onNote } = this.#options;
-    const size = formatBytes(names.reduce((sum, name) => sum + this.#followed.get(name)!.bytes, 0));
+    this.#options.onNote(`These tables ${reason}, and are copied during the cutover ${this.#describe(names)}`);
     for (const name of names) this.#followed.delete(name);
     this.#deferred.push(...names);
-    const list = formatNameList(names.map(name => `${source.database}.${name.replaceAll('"', '')}`));
-    onNote(`These tables ${reason}, and are copied during the cutover (${size}): ${list}`);
+  }
+
+  /** Takes followed tables, and returns a text such as `(16 kB): shop.public.a, shop.public.b`. */
+  #describe(names: readonly string[]): string {
+    const size = formatBytes(names.reduce((sum, name) => sum + this.#followed.get(name)!.bytes, 0));
+    return `(${size}): ${formatNameList(names.map(name => `${this.#options.source.database}.${name.replaceAll('"', '')}`))}`;
   }
 }

@@ -21,6 +21,7 @@ import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { supportsLz4 } from '../../inspection/installation-support.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
+import { IS_UNREADABLE_SQL } from '../copy-relations.ts';
 import { withLocalServer } from '../local-server.ts';
 import type { ImportResult } from '../result.ts';
 import { importSlotName } from '../source-slots.ts';
@@ -168,7 +169,19 @@ async function importDatabases(context: ImportContext): Promise<Omit<ImportResul
     });
   const compare = await comparison.readSource(databases, 'schema-and-data', signal);
   await context.onDifferences(await compare());
-  return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
+  return { remainingSessions: null, uncopiedRelations: await listUncopiedRelations(context), detachedSubscriptions };
+}
+
+async function listUncopiedRelations({
+  source,
+  databases,
+  signal,
+}: ImportContext): Promise<ImportResult['uncopiedRelations']> {
+  const sql = `SELECT format('%s (database %s)', oid::regclass, current_database()) FROM pg_class
+    WHERE relkind IN ('r', 'S') AND ${IS_UNREADABLE_SQL} ORDER BY oid`;
+  const names: string[] = [];
+  for (const database of databases) names.push(...(await queryColumn({ ...source, database }, sql, signal)));
+  return names.map(name => ({ name, reason: 'a replica does not have their contents' }));
 }
 
 async function copyDatabase(context: ImportContext, database: string): Promise<EventTriggerStatements> {
@@ -339,13 +352,14 @@ async function followSource(
     logFile: spec.paths.logFile,
     signal: context.signal,
     listServerChanges,
+    onNote: context.onNote,
   });
   for (const subscription of subscriptions)
     await populateAndAnalyzeDatabase(context, subscription.database, () => monitor.synchronize(subscription));
   // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
   await runStatements(target, ['CHECKPOINT'], context.signal);
   followOptions.onBegin();
-  const result = await monitor.followUntilCutover(async (copyLastData, signal) => {
+  return await monitor.followUntilCutover(async (copyLastData, signal) => {
     const readWriters = async () => {
       const progress: SubscriptionProgress[] = [];
       for (const database of databases) progress.push(await readSubscriptionProgress({ ...source, database }, signal));
@@ -360,10 +374,4 @@ async function followSource(
     const remainingSessions = Math.max(before.sessions, after.sessions);
     return { compare, before: before.progress, after: after.progress, remainingSessions };
   });
-  // The monitor misses a restore if the source has written past its old position before it is reachable again.
-  if (monitor.hasSourceRestarted)
-    context.onNote(
-      'The old server has restarted while the copy followed. A logical copy cannot check that it kept its WAL: if it was restored from a snapshot, this cluster differs from it, and the import must start again',
-    );
-  return result;
 }

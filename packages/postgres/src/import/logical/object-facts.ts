@@ -50,6 +50,9 @@ const CATALOGS: readonly Catalog[] = [
       `(SELECT 'the column order ' || string_agg(attname, ' ' ORDER BY attnum) FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND NOT relispartition
           AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = pg_class.oid))`,
+      // pg_dump leaves these out. Those of pg_ivm keep its views up to date. Their names have OIDs in them.
+      `(SELECT 'the internal triggers that call ' || string_agg(DISTINCT tgfoid::regproc::text COLLATE "C", ' and ') FROM pg_trigger
+        WHERE tgrelid = pg_class.oid AND tgisinternal AND tgconstraint = 0 AND tgparentid = 0)`,
     ],
     // The indexes of constraints are compared as constraints.
     condition: "relkind <> 'c' AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = pg_class.oid)",
@@ -86,7 +89,14 @@ const CATALOGS: readonly Catalog[] = [
   // NOT NULL is a constraint only from PostgreSQL 18 on, and the names of the partitions' constraints vary.
   {
     name: 'pg_constraint',
-    facts: [factIf('NOT convalidated', 'NOT VALID')],
+    facts: [
+      factIf('NOT convalidated', 'NOT VALID'),
+      // pg_dump does not repeat DISABLE TRIGGER ALL for these, so the copy enforces the constraint.
+      factIf(
+        "EXISTS (SELECT FROM pg_trigger WHERE tgconstraint = pg_constraint.oid AND tgisinternal AND tgenabled = 'D')",
+        'disabled triggers',
+      ),
+    ],
     condition: "contype <> 'n' AND conparentid = 0",
   },
   // Every installation has other collations, and a superuser can import more of them into pg_catalog.

@@ -17,7 +17,7 @@ import {
   SCHEMA_FINGERPRINT_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
-import { FollowedTables, type FollowedTablesOptions } from './followed-tables.ts';
+import { FollowedTables, type FollowedTablesOptions, type RowComparison } from './followed-tables.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { Obstacle, querySource, START_AGAIN } from './obstacles.ts';
 
@@ -187,6 +187,18 @@ export class DatabaseSubscription {
         changes: listDefinitionChanges(this.#schema, await this.#dumpSchema(signal)),
       };
     return this.#lastComparison.changes.map(change => change + suffix);
+  }
+
+  /** See `FollowedTables.requireComparison`. */
+  requireComparison(): void {
+    this.#tables.requireComparison();
+  }
+
+  /** See `FollowedTables.compareRows`. */
+  async compareRows(catchUp: () => Promise<void>, signal: AbortSignal): Promise<RowComparison> {
+    const result = await this.#tables.compareRows(catchUp, signal);
+    await this.#unsubscribeDeferredTables();
+    return result;
   }
 
   /** Removes the cause of a worker's error in the target's log, if it is this subscription's and that is possible. */

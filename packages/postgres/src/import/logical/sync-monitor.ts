@@ -2,7 +2,7 @@
 // "target" is the local server that subscribes to it. No fault of the source ends the import: the fault is reported as
 // an obstacle until it ends or the operator gives up.
 
-import { type Lsn, parseLsn } from '@understudy/core/cluster';
+import { type Lsn, parseLsn, pluralize } from '@understudy/core/cluster';
 import { formatNameList } from '@understudy/core/import';
 import { monotonicMs, pollUntil } from '@understudy/os';
 import { type Endpoint, getFirstRow } from '../../client/connection.ts';
@@ -10,6 +10,7 @@ import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { readLogFromOffset, rotateLog } from '../../instance/log-file.ts';
 import { checkDatabases } from '../preconditions.ts';
 import { runStatements } from './catalog.ts';
+import type { RowComparison } from './followed-tables.ts';
 import { describeFailure, isOutage, Obstacle, querySource, START_AGAIN, withSourceWatchdog } from './obstacles.ts';
 import type { DatabaseSubscription } from './subscription.ts';
 
@@ -39,6 +40,7 @@ interface SyncMonitorOptions extends ImportStreamingOptions {
   readonly logFile: string;
   /** Lists the changes to the source's roles and databases. */
   readonly listServerChanges: (signal: AbortSignal) => Promise<readonly string[]>;
+  readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
 }
 
@@ -51,10 +53,8 @@ export class SyncMonitor {
   /** The highest position that the source has flushed, or `receded` once it has shown a lower one. */
   #flushedLsn: Lsn | 'receded' = 0n;
   #logOffset: number | null = null;
-  /** The first start time that the source has reported. */
+  /** The last start time that the source has reported. */
   #startedAt: string | undefined;
-  /** True once the source has reported another start time. */
-  hasSourceRestarted = false;
 
   constructor(options: SyncMonitorOptions) {
     this.#options = options;
@@ -125,11 +125,40 @@ export class SyncMonitor {
     const [unreadable] = await checkDatabases(source, databases, { signal });
     if (unreadable) throw new Obstacle(`hides data. ${unreadable.message} ${unreadable.action?.slice(0, -1)}`);
     await this.#catchUp(signal);
+    const busy = await this.#compareRows(signal);
+    if (busy !== null)
+      this.#options.onNote(
+        `The old server has restarted, and these tables were written to while they were compared. They are compared again during the cutover ${busy}`,
+      );
+  }
+
+  /** Compares the rows after a restart of the source. Returns the tables that were written to meanwhile, or null. */
+  async #compareRows(signal: AbortSignal): Promise<string | null> {
+    const results: RowComparison[] = [];
+    for (let startedAt: string | undefined; startedAt !== this.#startedAt; ) {
+      startedAt = this.#startedAt;
+      results.length = 0;
+      for (const each of this.#options.subscriptions)
+        results.push(await each.compareRows(() => this.#catchUp(signal), signal));
+    }
+    const busy = results.flatMap(result => result.busy ?? []);
+    if (busy.length > 0) return busy.join('; ');
+    const equalCount = results.reduce((sum, result) => sum + result.equalCount, 0);
+    if (equalCount > 0)
+      this.#options.onNote(
+        `The old server has restarted, so the rows were compared. Those of ${pluralize(equalCount, 'table')} are equal`,
+      );
+    return null;
   }
 
   async #copyLastData(signal: AbortSignal): Promise<void> {
     const { subscriptions } = this.#options;
     await this.#catchUp(signal);
+    const busy = await this.#compareRows(signal);
+    if (busy !== null)
+      throw new Obstacle(
+        `has restarted, and tables that must be compared are still being written to ${busy}. Stop everything that writes there`,
+      );
     // Replication stops before the sequences are copied. Otherwise a row could arrive later with an ID beyond the
     // copied sequence's value, and the sequence would hand out that ID again.
     for (const subscription of subscriptions) await subscription.stop();
@@ -212,7 +241,9 @@ export class SyncMonitor {
     if (this.#lostSlot)
       throw new Obstacle(`has lost the replication slot ${this.#lostSlot}, and with it changes: ${START_AGAIN}`);
     const { slot_name: slot, flushed, confirmed, lag, prepared, started } = getFirstRow(rows);
-    this.hasSourceRestarted ||= started !== (this.#startedAt ??= started);
+    // A restore leaves no other trace if the source has written past its old position before it is reachable again.
+    if (started !== (this.#startedAt ?? started)) for (const each of subscriptions) each.requireComparison();
+    this.#startedAt = started;
     // A subscription would skip the new commits below the position that it has reached, and confirm the later ones.
     if (this.#flushedLsn !== 'receded')
       this.#flushedLsn = parseLsn(flushed) < this.#flushedLsn ? 'receded' : parseLsn(flushed);
