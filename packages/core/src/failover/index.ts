@@ -35,6 +35,7 @@ export * from './operations/restore.ts';
 export * from './operations/rollback-check.ts';
 export * from './operations/rolling-restart.ts';
 export * from './operations/settings-rollback.ts';
+export * from './operations/takeover.ts';
 export { chooseInitialSyncQuorum, countMembersFlushedTo } from './replication/cohort.ts';
 export {
   doElectionAndCommitQuorumsOverlap,

@@ -14,6 +14,7 @@ import {
   failUpgradeStep,
   hasUpgrade,
   isCancellable,
+  judgeTakeover,
   listFallbackCandidates,
   superviseUpgrade,
   type UpgradingState,
@@ -309,7 +310,9 @@ export class MajorUpgradeRunner {
     await writeFileAtomically(member.account, upgradePaths(member.directory).conversionMarker, '');
     this.#reportInPlaceOfAgent(primary);
     await member.stop();
-    const { checkpointLsn } = await readControlFile(conversion.oldDataDirectory);
+    const { checkpointLsn, state: oldState } = await readControlFile(conversion.oldDataDirectory);
+    const end = oldState === 'shut-down' ? 'shutdown' : null;
+    if (judgeTakeover({ end }).kind === 'refused') throw new Error('the primary was not shut down cleanly');
     const newSystemId = await convertDataDirectory({ ...conversion, signal }, timeline + 1, undumped).catch(
       async error => {
         // The copy may have filled the disk on which the failure is to be recorded.
@@ -321,7 +324,9 @@ export class MajorUpgradeRunner {
     const findFallbacks = (): readonly MemberId[] | null => {
       const caughtUp = listFallbackCandidates(this.#state).filter(id => {
         const server = this.#controls.view.recentReports().get(id)?.server;
-        return server?.kind === 'replica' && server.timeline === timeline && (server.replayLsn ?? 0n) > checkpointLsn;
+        const hasWal =
+          server?.kind === 'replica' && server.timeline === timeline && (server.replayLsn ?? 0n) > checkpointLsn;
+        return judgeTakeover({ end, lacksWal: !hasWal }).kind === 'ready';
       });
       return conversion.links ? (caughtUp.length > 0 ? caughtUp : null) : [primary];
     };

@@ -1,5 +1,5 @@
 // Promotes a standby cluster to a writable cluster, by a single change of the cluster state. Before that,
-// `checkClusterPromotion` guards against data loss and split brain.
+// `checkClusterPromotion` applies the takeover rule, which guards against data loss and split brain.
 //
 // A standby cluster replicates another cluster, its source. The member that streams from the source is the standby
 // leader, and is named by `rule.primary` in the cluster state.
@@ -22,6 +22,7 @@ import {
 } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
+import { judgeTakeover, type TakeoverFacts } from '../operations/takeover.ts';
 import { getOwnWal, hasAbandonedWal, keepsOwnWal } from './own-wal.ts';
 import { getReplicaWalPosition } from './succession.ts';
 
@@ -117,46 +118,73 @@ export function checkClusterPromotion(
     return { kind: 'wait', reason: 'the source is being checked' };
   const lag = computeLagBehindSource(state, leader, reports);
   const writer = describeWritableServer(source);
-  if (writer) return options.split ? { kind: 'ready', lag, loss: 'split' } : refused(writer, WRITABLE_SOURCE_ADVICE);
   // The other members look less often, so their observation may be from before a shutdown.
   const [reported] = [...reports.values()].flatMap(
     report => (report.source && describeWritableServer(report.source)) ?? [],
   );
-  if (reported) return options.split ? { kind: 'ready', lag, loss: 'split' } : { kind: 'wait', reason: reported };
   // A server that is starting may have later writes than the shutdown that is known here, and is about to take more.
   const busy = [...reports.values()].flatMap(report => report.source?.faults ?? []).find(fault => fault.hasAnswered);
-  if (busy) {
-    const reason = `a server of the source is running at ${formatSourceAddress(busy)}, and accepts no login (${busy.why})`;
-    return options.split ? { kind: 'ready', lag, loss: 'split' } : { kind: 'wait', reason, remedy: BUSY_SOURCE_ADVICE };
-  }
   const primarySeenAgoMs = Math.min(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );
-  if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
-    return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be in the middle of a failover' };
-  if (standby.unfollowedServer)
-    return options.acceptDataLoss
-      ? { kind: 'ready', lag, loss: 'unknown' }
-      : refused(
-          `${standby.unfollowedServer} has run while this cluster could not follow it, so its writes may be missing here`,
-          UNFOLLOWED_ADVICE,
-        );
-  const objection = findMissingWal(state, position, source, reports);
-  if (objection === null && source.endsWithShutdown) {
-    const hasWholeSourceAnswered = source.servers.length === standby.source.hosts.length;
-    if (hasWholeSourceAnswered) return { kind: 'ready', lag, loss: 'nothing-lost' };
-    // A shutdown record from before the demotion is this cluster's own, and says nothing about the source.
-    const own = getOwnWal(state);
-    if (!own || !isWalAncestor(position, wholeTimeline(own)))
-      return { kind: 'ready', lag, loss: 'none-until-shutdown' };
+  const missingWal = findMissingWal(state, position, source, reports);
+  const verdict = judgeTakeover(
+    {
+      end: findSourceEnd(state, position, source),
+      hasWriters: writer !== null || reported !== undefined,
+      isUnreadable: busy !== undefined,
+      mayBeFailingOver: primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS,
+      hasRunUnfollowed: Boolean(standby.unfollowedServer),
+      lacksWal: missingWal !== null,
+    },
+    // The caller asks the operator if the loss is `none-until-shutdown`.
+    { acceptsSplit: options.split, acceptsLoss: options.acceptDataLoss, confirmsShutdown: true },
+  );
+  if (verdict.kind === 'ready') return { kind: 'ready', lag, loss: LOSSES[verdict.basis] };
+  switch (verdict.objection) {
+    case 'writers':
+      return writer ? refused(writer, WRITABLE_SOURCE_ADVICE) : { kind: 'wait', reason: reported! };
+    case 'unreadable': {
+      const reason = `a server of the source is running at ${formatSourceAddress(busy!)}, and accepts no login (${busy!.why})`;
+      return { kind: 'wait', reason, remedy: BUSY_SOURCE_ADVICE };
+    }
+    case 'failing-over':
+      return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be in the middle of a failover' };
+    case 'ran-unfollowed':
+      return refused(
+        `${standby.unfollowedServer} has run while this cluster could not follow it, so its writes may be missing here`,
+        UNFOLLOWED_ADVICE,
+      );
+    case 'lacks-wal':
+    case 'no-end':
+    case 'unconfirmed': {
+      if (missingWal !== null && (source.servers.length > 0 || source.endsWithShutdown)) return missingWal;
+      const reason =
+        'the source has no primary that answers, and no record of its clean shutdown has arrived: its last writes may be missing here';
+      const isNoMoreWalComing =
+        source.endsWithShutdown !== null && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
+      return isNoMoreWalComing ? refused(reason, SOURCE_CLUSTER_LOST_ADVICE) : { kind: 'wait', reason };
+    }
   }
-  if (options.acceptDataLoss) return { kind: 'ready', lag, loss: 'unknown' };
-  if (objection !== null && (source.servers.length > 0 || source.endsWithShutdown)) return objection;
-  const reason =
-    'the source has no primary that answers, and no record of its clean shutdown has arrived: its last writes may be missing here';
-  const isNoMoreWalComing =
-    source.endsWithShutdown !== null && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
-  return isNoMoreWalComing ? refused(reason, SOURCE_CLUSTER_LOST_ADVICE) : { kind: 'wait', reason };
+}
+
+/** The loss for each basis of the takeover rule. */
+const LOSSES = {
+  marker: 'nothing-lost',
+  shutdown: 'nothing-lost',
+  'earlier-shutdown': 'none-until-shutdown',
+  'replica-position': 'unknown',
+  'accepted-loss': 'unknown',
+  'accepted-split': 'split',
+} as const;
+
+/** Returns the shutdown of the source with which `position`, the leader's, ends. */
+function findSourceEnd(state: ClusterState, position: WalPosition, source: SourceClusterReport): TakeoverFacts['end'] {
+  if (!source.endsWithShutdown) return null;
+  if (source.servers.length === state.standby?.source.hosts.length) return 'shutdown';
+  // A shutdown record from before the demotion is this cluster's own, and says nothing about the source.
+  const own = getOwnWal(state);
+  return own && isWalAncestor(position, wholeTimeline(own)) ? null : 'earlier-shutdown';
 }
 
 /** Returns an objection if either cluster is known to have WAL that `position`, the leader's, does not contain. */
