@@ -22,6 +22,7 @@ export {
 export { listUnreadableUnloggedData } from './import/unlogged-data.ts';
 export { readUndumpedState, rehearseUpgrade } from './import/upgrade-rehearsal.ts';
 export { readWriteAccess } from './import/write-access.ts';
+export { readSourceOpenness, WriterWatch } from './import/writer-watch.ts';
 export * from './inspection/compare-server.ts';
 export {
   findUnsupportedSettings,

@@ -120,6 +120,38 @@ describe.runIf(has('postgresql-15'))('the cutover', () => {
     expect(await finish()).toMatchObject({ code: 0, stderr: expect.stringMatching(/has restarted[^]*snapshot/) });
   });
 
+  it.each(['physical', 'logical'] as const)(
+    'G14: of a %s copy is refused by writers that are not named',
+    async kind => {
+      await query('app', server.port, 'shop', 'create table beat as select 1 n');
+      await follow(kind);
+      const open = new pg.Client({
+        host: '127.0.0.1',
+        port: server.port,
+        user: 'app',
+        password: PASSWORD,
+        database: 'shop',
+      });
+      await open.on('error', () => undefined).connect();
+      await open.query('begin; insert into marks default values');
+      const stop = new AbortController();
+      const beat = async (): Promise<void> => {
+        while (!stop.signal.aborted) await query('app', server.port, 'shop', 'update beat set n = n + 1');
+      };
+      const request = async (): Promise<void> => {
+        const dryRun = await finish('--dry-run');
+        expect(dryRun).toMatchObject({ code: 0, stderr: expect.stringMatching(/public.beat.*open transactions/) });
+        expect(await finish('--ignore', 'shop.public.beat')).toMatchObject(refusal(/it has open transactions.*shop/));
+        await open.query('commit').then(() => open.end());
+        const { code, stderr } = await finish('--ignore', 'shop.public.beat');
+        expect(code, stderr).toBe(0);
+        expect(stderr).toMatch(/up to \S+Z is here\.\nThe old server still accepts writes.*ALTER SYSTEM/);
+      };
+      await Promise.all([beat(), request().finally(() => stop.abort())]);
+      expect(await query('app', cluster.port, 'shop', 'table marks')).toEqual([1]);
+    },
+  );
+
   it('is refused while the source needs a library that is not installed', async () => {
     await follow();
     await onSource('create extension citext');

@@ -7,4 +7,5 @@ export * from './installation-needs.ts';
 export * from './server-comparison.ts';
 export type * from './server-contents.ts';
 export * from './source-changes.ts';
+export * from './source-writers.ts';
 export * from './write-access.ts';

@@ -4,6 +4,7 @@
 
 import { join } from 'node:path';
 import { endOfLastRecord, formatIsoTime, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { judgeTakeover, type TakeoverFacts, type TakeoverVerdict } from '@understudy/core/failover';
 import {
   exists,
   monotonicMs,
@@ -15,7 +16,7 @@ import {
 } from '@understudy/os';
 import { type FSWatcher, rm, watch } from '@understudy/os/fs';
 import pg from 'pg';
-import { ADMIN_APPLICATION_NAME, type Connection, type Endpoint } from '../client/connection.ts';
+import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
@@ -40,7 +41,7 @@ import { findMarker, type Marker, readLastRecordTime, writeMarker } from './cuto
  * - `switch`: cut over once the copy has caught up.
  * - `confirmed-switch`: the same, and the operator confirms that a source which does not answer has not run since its
  *   clean shutdown.
- * - `force-switch`: cut over even if the source is unreachable and its last writes may be missing.
+ * - `force-switch`: cut over even if the source is unreachable or still has writers, so that writes may be missing.
  */
 export type ImportCutoverCommand = 'follow' | 'switch' | 'confirmed-switch' | 'force-switch';
 
@@ -60,7 +61,11 @@ export interface ImportStreamingOptions {
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => ImportCutoverCommand;
   /** Called when a request has passed every check. Returns true if it was a dry run, so the copy keeps streaming. */
-  readonly answerDryRun?: () => boolean;
+  readonly answerDryRun?: () => boolean | Promise<boolean>;
+  /** Called with each transaction that the copy commits on the source in order to wait for its arrival. */
+  readonly onMarker?: (marker: Pick<Marker, 'xid' | 'atMs'>) => void;
+  /** Called last in a cutover, when the copy has the last marker. Returns a reason to refuse, or null. Never rejects. */
+  readonly checkWriters?: () => Promise<string | null>;
   /** Called once for each requested cutover, before the position that the copy must reach is read. Never rejects. */
   readonly beforeCutover: () => Promise<void>;
   /**
@@ -115,9 +120,7 @@ const CUT_OFF_REFUSAL =
   'is a replica that does not stream from its primary, so it may lack writes: connect or promote it, or use --accept-data-loss';
 
 export interface Cutover {
-  /** The number of client sessions still open on the source. Their later writes are not in the copy. */
-  readonly remainingSessions: number;
-  /** The reason why earlier writes may be missing too, in the form of an obstacle. */
+  /** The reason why writes from before the cutover may be missing, in the form of an obstacle. */
   readonly doubt: string | null;
 }
 
@@ -180,12 +183,14 @@ export class ImportStandby {
       let outcome = await this.#catchUp();
       if (outcome.kind !== 'refused' && outcome.doubt)
         this.#options.onNote?.(`Warning: the old server ${outcome.doubt}`);
-      if (outcome.kind !== 'refused' && answerDryRun?.()) continue;
+      if (outcome.kind !== 'refused' && (await answerDryRun?.())) continue;
       if (outcome.kind === 'caught-up') {
         await beforeCutover();
         outcome = await this.#catchUp();
       }
-      if (outcome.kind !== 'refused') return { remainingSessions: outcome.remainingSessions, doubt: outcome.doubt };
+      const reason = outcome.kind === 'caught-up' ? await this.#options.checkWriters?.() : null;
+      if (reason) outcome = { kind: 'refused', reason };
+      if (outcome.kind !== 'refused') return { doubt: outcome.doubt };
       await onCutoverRefused(outcome.reason, outcome.needsConfirmation);
     }
   }
@@ -325,7 +330,7 @@ export class ImportStandby {
 
   /** Waits until the copy has replayed everything that the source has by now. */
   async #catchUp(): Promise<CatchUpOutcome> {
-    const { getCommand, signal } = this.#options;
+    const { signal } = this.#options;
     let target: CatchUpTarget | null = null;
     let progress = 0n;
     let [answeredAtMs, advancedAtMs] = [monotonicMs(), monotonicMs()];
@@ -334,22 +339,22 @@ export class ImportStandby {
       const { status, obstacle, isRunning } = await this.#observe();
       if (status === null) {
         if (monotonicMs() - answeredAtMs <= UNRESPONSIVE_TIMEOUT_MS) continue;
-        if (isRunning && getCommand() !== 'force-switch') return { kind: 'refused', reason: obstacle! };
+        if (isRunning && this.#judge({ end: null, isUnreadable: true }).kind === 'refused')
+          return { kind: 'refused', reason: obstacle! };
         return await this.#decideWithoutSource();
       }
       answeredAtMs = monotonicMs();
-      if (status.isCutOff && getCommand() !== 'force-switch') return { kind: 'refused', reason: CUT_OFF_REFUSAL };
-      // The last client may have written just before it disconnected.
-      if (target?.isReplica !== status.isReplica || (target.sessions > 0 && status.sessions === 0))
-        target = await this.#chooseTarget(status).catch(() => null);
+      const end = status.isCutOff ? null : status.isReplica ? 'replica-position' : 'marker';
+      if (this.#judge({ end }).kind === 'refused') return { kind: 'refused', reason: CUT_OFF_REFUSAL };
+      if (target?.isReplica !== status.isReplica) target = await this.#chooseTarget(status).catch(() => null);
       else if (status.copy !== null) {
         const { replayedLsn } = status.copy;
-        const { marker, sessions } = target;
+        const { marker } = target;
         if (marker !== null) target.lsn ??= await findMarker(this.#spec.paths.dataDirectory, marker).catch(() => null);
         if (target.lsn === null && replayedLsn >= marker!.toLsn) return { kind: 'refused', reason: DIVERGED_OBSTACLE };
         if (target.lsn !== null && replayedLsn >= target.lsn && obstacle === null) {
           const doubt = status.isReplica ? REPLICA_DOUBT : null;
-          return { kind: 'caught-up', remainingSessions: Math.max(sessions, status.sessions), doubt };
+          return { kind: 'caught-up', doubt };
         }
         if (replayedLsn > progress) [progress, advancedAtMs] = [replayedLsn, answeredAtMs];
       }
@@ -358,9 +363,17 @@ export class ImportStandby {
     }
   }
 
-  async #chooseTarget({ isReplica, sessions, flushedLsn }: StreamStatus): Promise<CatchUpTarget> {
+  async #chooseTarget({ isReplica, flushedLsn }: StreamStatus): Promise<CatchUpTarget> {
     const marker = isReplica ? null : await this.#query(writeMarker);
-    return { isReplica, sessions, marker, lsn: isReplica ? flushedLsn : null };
+    if (marker !== null) this.#options.onMarker?.(marker);
+    return { isReplica, marker, lsn: isReplica ? flushedLsn : null };
+  }
+
+  #judge(facts: TakeoverFacts): TakeoverVerdict {
+    const command = this.#options.getCommand();
+    const isForced = command === 'force-switch';
+    const confirmsShutdown = command === 'confirmed-switch';
+    return judgeTakeover(facts, { acceptsSplit: isForced, acceptsLoss: isForced, confirmsShutdown });
   }
 
   /**
@@ -370,15 +383,14 @@ export class ImportStandby {
    */
   async #decideWithoutSource(): Promise<CatchUpOutcome> {
     const { dataDirectory } = this.#spec.paths;
-    const command = this.#options.getCommand();
     const sharing = await this.#stopIfTablespaceIsShared();
     if (sharing !== null) return { kind: 'refused', reason: sharing };
     if (this.#postmaster !== null) await shutDownPostmaster(this.#postmaster);
     const atMs = await readLastRecordTime(dataDirectory).catch(() => null);
     const time = atMs === null ? 'an unknown time' : formatIsoTime(atMs);
-    const gone = { kind: 'source-gone', remainingSessions: 0 } as const;
     const unchecked = `could not be checked for writes after the copy's last record, of ${time}`;
-    if (command === 'force-switch') return { ...gone, doubt: unchecked };
+    // The operator's last resort must not depend on files that may be damaged.
+    if (this.#judge({ end: null }).kind === 'ready') return { kind: 'source-gone', doubt: unchecked };
     const { checkpointLsn, redoLsn } = await readControlFile(dataDirectory);
     const walEnd = await readWalEndFromFiles(dataDirectory);
     const endsWithShutdown =
@@ -387,14 +399,15 @@ export class ImportStandby {
       walEnd.lsn >= (this.#lastStatus?.flushedLsn ?? 0n) &&
       isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn) &&
       (await readWrongCopyMark(dataDirectory)) === null;
-    if (!endsWithShutdown || this.#hasRunUnfollowed) {
-      const fact = endsWithShutdown ? 'It has run since' : 'That record is no clean shutdown';
-      const remedy = 'start it again, or use --accept-data-loss if it is lost for good';
-      return { kind: 'refused', reason: `does not answer, and ${unchecked}. ${fact}: ${remedy}` };
-    }
+    const end = endsWithShutdown ? 'earlier-shutdown' : null;
+    const verdict = this.#judge({ end, hasRunUnfollowed: this.#hasRunUnfollowed });
     const reason = `does not answer, and could not be checked for writes after its clean shutdown of ${time}`;
-    if (command !== 'confirmed-switch') return { kind: 'refused', reason, needsConfirmation: true };
-    return { ...gone, doubt: this.#lastStatus?.isReplica ? REPLICA_DOUBT : reason };
+    if (verdict.kind === 'ready')
+      return { kind: 'source-gone', doubt: this.#lastStatus?.isReplica ? REPLICA_DOUBT : reason };
+    if (verdict.objection === 'unconfirmed') return { kind: 'refused', reason, needsConfirmation: true };
+    const fact = endsWithShutdown ? 'It has run since' : 'That record is no clean shutdown';
+    const remedy = 'start it again, or use --accept-data-loss if it is lost for good';
+    return { kind: 'refused', reason: `does not answer, and ${unchecked}. ${fact}: ${remedy}` };
   }
 
   #query<T>(use: (connection: Connection) => Promise<T>): Promise<T> {
@@ -414,7 +427,7 @@ interface Observation {
   readonly isRunning: boolean;
 }
 
-interface CatchUpTarget extends Pick<StreamStatus, 'isReplica' | 'sessions'> {
+interface CatchUpTarget extends Pick<StreamStatus, 'isReplica'> {
   /** Null for a replica, which cannot write one. */
   readonly marker: Marker | null;
   /** The position that the copy must replay. Null until the copy's WAL has the marker. */
@@ -448,8 +461,6 @@ interface StreamStatus {
   readonly isCutOff: boolean;
   /** The path on the source's machine. Null if the role may not see it. */
   readonly dataDirectory: string | null;
-  /** The number of client sessions on the source. */
-  readonly sessions: number;
 }
 
 async function readStreamStatus(connection: Connection, slotName: string): Promise<StreamStatus> {
@@ -457,16 +468,14 @@ async function readStreamStatus(connection: Connection, slotName: string): Promi
   const positionSql = `CASE WHEN pg_catalog.pg_is_in_recovery()
     THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_flush_lsn() END`;
   const [[row] = []] = await connection.query(
-    `SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
-        WHERE backend_type = 'client backend' AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}', 'Patroni')) AS sessions,
-      ${positionSql} AS flushed, r.replay_lsn,
+    `SELECT ${positionSql} AS flushed, r.replay_lsn,
       pg_catalog.pg_is_in_recovery() AS is_replica, (SELECT status FROM pg_catalog.pg_stat_wal_receiver) AS receiver,
       (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'data_directory') AS directory,
       s.slot_name IS NOT NULL AND s.wal_status IS DISTINCT FROM 'lost' AS has_slot
     FROM (SELECT) one LEFT JOIN pg_catalog.pg_replication_slots s ON s.slot_name = '${slotName}'
       LEFT JOIN pg_catalog.pg_stat_replication r ON r.pid = s.active_pid`,
   );
-  const { sessions, flushed, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
+  const { flushed, replay_lsn: replayed, has_slot: hasSlot } = row ?? {};
   const isReplica = row?.['is_replica'] === 't';
   return {
     flushedLsn: endOfLastRecord(parseLsn(flushed ?? '')),
@@ -475,7 +484,6 @@ async function readStreamStatus(connection: Connection, slotName: string): Promi
     isReplica,
     isCutOff: isReplica && row?.['receiver'] !== 'streaming',
     dataDirectory: row?.['directory'] ?? null,
-    sessions: Number(sessions),
   };
 }
 

@@ -179,7 +179,7 @@ export async function runPhysicalImport(
     await writeInheritedSettingsFile(account, staging, options.getInheritedSettings());
     const prepared = await prepareAsMember(copy, source, signal);
     await installStagingDirectory(spec, signal);
-    return { remainingSessions: null, ...cutover, ...prepared, detachedSubscriptions: [] };
+    return { ...cutover, ...prepared, detachedSubscriptions: [] };
   } catch (error) {
     if (!hasFollowed) await rm(staging, { recursive: true, force: true });
     throw toCloneError(error, signal);

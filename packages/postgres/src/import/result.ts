@@ -4,8 +4,6 @@ import type { WriteAccess } from '@understudy/core/import';
 import type { UncopiedRelation } from './unlogged-data.ts';
 
 export interface ImportResult {
-  /** The number of client sessions still open on the source at the cutover. Null if the source was not followed. */
-  readonly remainingSessions: number | null;
   /** The reason why the cutover may have missed writes. It continues a sentence that begins with the source's name. */
   readonly doubt?: string | null;
   /** That of the finished copy. */

@@ -11,6 +11,8 @@ type ImportCutoverPaths = Pick<ClusterPaths, 'importCutoverFile'>;
 export interface ImportCutoverRequest {
   readonly command: Exclude<ImportCutoverCommand, 'follow'>;
   readonly isDryRun: boolean;
+  /** The databases and tables (`database.schema.table`) whose writes do not refuse the cutover. */
+  readonly ignored?: readonly string[];
 }
 
 export interface ImportCutoverAnswer {
@@ -29,10 +31,15 @@ const REQUESTS: readonly ImportCutoverRequest[] = (['switch', 'confirmed-switch'
 const requestPath = ({ importCutoverFile }: ImportCutoverPaths, { command, isDryRun }: ImportCutoverRequest): string =>
   `${importCutoverFile}.${command}${isDryRun ? '.dry-run' : ''}`;
 
+const ignoredPath = ({ importCutoverFile }: ImportCutoverPaths): string => `${importCutoverFile}.ignored`;
+
 /** Returns the request that awaits its answer, or null. */
 export function readImportCutoverRequest(paths: ImportCutoverPaths): ImportCutoverRequest | null {
   if (existsSync(paths.importCutoverFile)) return null;
-  return REQUESTS.find(request => existsSync(requestPath(paths, request))) ?? null;
+  const request = REQUESTS.find(each => existsSync(requestPath(paths, each)));
+  if (request === undefined) return null;
+  const text = existsSync(ignoredPath(paths)) ? readFileSync(ignoredPath(paths), 'utf8') : '';
+  return { ...request, ignored: text.split('\0').filter(name => name !== '') };
 }
 
 /** The write is atomic, because `understudy cluster finish-import` polls the file. */
@@ -51,11 +58,13 @@ export function readImportCutoverFile({ importCutoverFile }: ImportCutoverPaths)
 }
 
 export function requestImportCutover(paths: ImportCutoverPaths, request: ImportCutoverRequest): void {
+  writeFileSync(ignoredPath(paths), (request.ignored ?? []).join('\0'), { mode: 0o600 });
   renameSync(paths.importCutoverFile, requestPath(paths, request));
 }
 
 /** Removes the cutover file under all its names. Called once the import has stopped replicating. */
 export function removeImportCutoverFiles(paths: ImportCutoverPaths): void {
   rmSync(paths.importCutoverFile, { force: true });
+  rmSync(ignoredPath(paths), { force: true });
   for (const request of REQUESTS) rmSync(requestPath(paths, request), { force: true });
 }

@@ -41,6 +41,7 @@ import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts
 import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';
+import { CutoverWriters } from './import-writers.ts';
 
 const MAX_PRINTED_DIFFERENCES = 50;
 const MAX_KEPT_NOTES = 200;
@@ -146,6 +147,8 @@ export async function importExternalServer(
   });
   /** The copy sees a request only after the checks of `checkRequest`. */
   let accepted: ImportCutoverRequest | 'checking' | null = null;
+  /** Belongs to the last request. */
+  let writers = null as CutoverWriters | null;
   const isDryRun = (): boolean => accepted !== 'checking' && accepted?.isDryRun === true;
   const answer = (why: string, needsConfirmation = false): void => {
     writeImportCutoverFile(paths, { server: displayAddress, why, needsConfirmation });
@@ -157,6 +160,7 @@ export async function importExternalServer(
   };
   const checkRequest = async (request: ImportCutoverRequest): Promise<void> => {
     accepted = 'checking';
+    writers = new CutoverWriters(endpoint, request, onNote);
     const refusal = await findRefusal(request).catch(
       (error: Error) => `cannot be taken over yet, because ${error.message}`,
     );
@@ -181,15 +185,20 @@ export async function importExternalServer(
       if (request !== null) checkRequest(request).catch(() => (accepted = null));
       return 'follow';
     },
-    answerDryRun: () => {
+    answerDryRun: async () => {
       if (!isDryRun()) return false;
+      await writers?.check();
       answer('');
       return true;
     },
-    beforeCutover: () =>
-      handover
+    onMarker: marker => writers?.addMarker(marker),
+    checkWriters: async () => (await writers?.check()) ?? null,
+    beforeCutover: async () => {
+      await handover
         .disable()
-        .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`)),
+        .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`));
+      await writers?.prepare(handover.disabled.length > 0);
+    },
     onCutoverRefused: async (reason, needsConfirmation) => {
       if (!isDryRun()) {
         await undoHandover();
@@ -260,6 +269,8 @@ export async function importExternalServer(
       recorded[displayAddress] ?? (await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
     await writeFileDurably(paths.importAccess, JSON.stringify({ [displayAddress]: access }), 0o600);
     const result = await withImportErrors(displayAddress, copy);
+    // A logical copy has checked last, and its own cleanup commits on the source.
+    if (logicalCopy === null && !result.doubt) await writers?.checkAgain();
     await releaseImportSlots(paths, onNote);
     // The source's password must not stay in a cluster's directory.
     for (const path of [paths.importSource, paths.importAccess]) await rm(path, { force: true });
@@ -267,7 +278,7 @@ export async function importExternalServer(
     subscriptions = await listSubscriptions(endpoint).catch(() => subscriptions);
     const areCopied = logicalCopy === null || inspection.source.isSuperuser;
     for (const note of describeSubscriptions(subscriptions, areCopied, result)) onNote(note);
-    onNote(describeImportResult(displayAddress, result));
+    for (const note of describeImportResult(displayAddress, result, writers)) onNote(note);
     const barriers = listWriteBarriers(access, result.writeAccess);
     if (barriers.length > 0)
       onNote(
@@ -323,17 +334,15 @@ function describeSubscriptions(
 
 function describeImportResult(
   displayAddress: string,
-  { remainingSessions, uncopiedRelations, doubt }: ImportResult,
-): string {
+  { uncopiedRelations, doubt }: ImportResult,
+  writers: CutoverWriters | null,
+): readonly string[] {
   const exception =
     uncopiedRelations[0] === undefined
       ? ''
       : `, except for these unlogged tables and sequences, which are EMPTY here: ${formatNameList(uncopiedRelations.map(({ name }) => name))} (${uncopiedRelations[0].reason})`;
-  if (remainingSessions === null)
-    return `${displayAddress} is copied${exception}. What is written there from now on is not in this cluster`;
-  if (doubt) return `${displayAddress} is copied${exception}. The last writes may be missing, because it ${doubt}`;
-  const completeMessage = `everything that was written to ${displayAddress} is here${exception}`;
-  if (remainingSessions === 0) return completeMessage;
-  const sessions = remainingSessions === 1 ? '1 session is' : `${remainingSessions} sessions are`;
-  return `${completeMessage}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
+  if (writers === null)
+    return [`${displayAddress} is copied${exception}. What is written there from now on is not in this cluster`];
+  if (doubt) return [`${displayAddress} is copied${exception}. The last writes may be missing, because it ${doubt}`];
+  return writers.describeResult(displayAddress, exception);
 }

@@ -1,7 +1,7 @@
 // Catalog queries and query helpers for a logical import.
 
 import pg from 'pg';
-import { ADMIN_APPLICATION_NAME, type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
+import { type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
 import { SYSTEM_DATABASES } from '../../inspection/server-contents.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
@@ -99,13 +99,6 @@ export const SCHEMA_FINGERPRINT_SQL: string = `WITH temporary (id) AS (SELECT oi
     UNION ALL SELECT subdbid, (subname, subowner, subpublications)::text FROM pg_subscription
     ${DEFINITION_CATALOGS.map(([name, column = 'oid']) => `UNION ALL SELECT ${column}, xmin::text FROM pg_${name}`).join(' ')}
   ) versions (id, version) WHERE NOT EXISTS (SELECT FROM temporary WHERE id = versions.id)`;
-
-/**
- * Counts the sessions of applications. For sessions of other roles, pg_stat_activity shows an unprivileged role little
- * more than the database and the user. backend_type is null for such a session, so the session is counted.
- */
-export const CLIENT_SESSIONS_SQL: string = `SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL
-  AND coalesce(backend_type = 'client backend', true) AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}') AND usename !~ '^understudy_'`;
 
 /**
  * Selects the `name` and the `value` of each setting of a database, of a role in a database, or of all roles. Omits the

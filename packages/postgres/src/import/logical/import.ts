@@ -33,17 +33,12 @@ import {
 } from '../source-subscriptions.ts';
 import { dumpSettingsOfAllRoles } from '../undumped-state.ts';
 import { readWriteAccess } from '../write-access.ts';
-import {
-  CLIENT_SESSIONS_SQL,
-  DATABASE_SETTINGS_SQL,
-  queryColumn,
-  runStatements,
-  USER_DATABASES_SQL,
-} from './catalog.ts';
+import { DATABASE_SETTINGS_SQL, queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { CopyComparison } from './copy-comparison.ts';
 import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
 import { disableEventTriggersInDump, type EventTriggerStatements } from './event-triggers.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
+import { Obstacle } from './obstacles.ts';
 import { canReadRolePasswords, copyPasswords, dumpRoles } from './roles.ts';
 import { DatabaseSubscription } from './subscription.ts';
 import { LOG_SETTINGS, SyncMonitor } from './sync-monitor.ts';
@@ -169,7 +164,7 @@ async function importDatabases(context: ImportContext): Promise<Omit<ImportResul
     });
   const compare = await comparison.readSource(databases, 'schema-and-data', signal);
   await context.onDifferences(await compare());
-  return { remainingSessions: null, uncopiedRelations: await listUncopiedRelations(context), detachedSubscriptions };
+  return { uncopiedRelations: await listUncopiedRelations(context), detachedSubscriptions };
 }
 
 async function listUncopiedRelations({
@@ -291,7 +286,7 @@ async function replicateDatabases(
     await setEventTriggers('enable');
     await context.onDifferences(await compareSchemas());
     await setEventTriggers('disable');
-    const { compare, before, after, remainingSessions } = await followSource(
+    const { compare, before, after } = await followSource(
       context,
       followOptions,
       [...subscriptions.values()],
@@ -305,7 +300,7 @@ async function replicateDatabases(
       );
     await setEventTriggers('enable');
     await context.onDifferences(await compare());
-    return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
+    return { uncopiedRelations: [], detachedSubscriptions };
   } finally {
     for (const [name, subscription] of subscriptions)
       await subscription
@@ -360,18 +355,19 @@ async function followSource(
   await runStatements(target, ['CHECKPOINT'], context.signal);
   followOptions.onBegin();
   return await monitor.followUntilCutover(async (copyLastData, signal) => {
-    const readWriters = async () => {
+    const readProgress = async () => {
       const progress: SubscriptionProgress[] = [];
       for (const database of databases) progress.push(await readSubscriptionProgress({ ...source, database }, signal));
-      return { progress, sessions: Number((await queryColumn(source, CLIENT_SESSIONS_SQL, signal))[0]) };
+      return progress;
     };
     await followOptions.beforeCutover();
-    const before = await readWriters();
+    const before = await readProgress();
     await copyLastData();
     await copyPasswords(source, target, signal);
     const compare = await comparison.readSource(databases, 'schema-and-data', signal);
-    const after = await readWriters();
-    const remainingSessions = Math.max(before.sessions, after.sessions);
-    return { compare, before: before.progress, after: after.progress, remainingSessions };
+    const after = await readProgress();
+    const refusal = await followOptions.checkWriters?.();
+    if (refusal) throw new Obstacle(refusal);
+    return { compare, before, after };
   });
 }

@@ -97,7 +97,7 @@ export class SyncMonitor {
           return await withSourceWatchdog(source, LOCK_TIMEOUTS_MS.requested, signal, async stepSignal => {
             await this.#checkCutover(stepSignal);
             onObstacle(null);
-            return this.#options.answerDryRun?.()
+            return (await this.#options.answerDryRun?.())
               ? null
               : await cutOver(() => this.#copyLastData(stepSignal), stepSignal);
           });
@@ -170,8 +170,15 @@ export class SyncMonitor {
   async #catchUp(signal: AbortSignal): Promise<void> {
     const { source, subscriptions, onLag } = this.#options;
     // The message's position is past every commit so far, including unflushed ones.
-    const markerSql = "SELECT pg_logical_emit_message(true, 'understudy', 'switch') AS lsn";
-    const marker = await runStatements<'lsn'>(source, ['SET synchronous_commit = local', markerSql], signal);
+    const markerSql = `SELECT pg_logical_emit_message(true, 'understudy', 'switch') AS lsn,
+      pg_current_xact_id()::xid AS xid, floor(extract(epoch FROM now()) * 1000) AS at`;
+    const marker = await runStatements<'lsn' | 'xid' | 'at'>(
+      source,
+      ['SET synchronous_commit = local', markerSql],
+      signal,
+    );
+    const { xid, at } = getFirstRow(marker);
+    this.#options.onMarker?.({ xid: Number(xid), atMs: Number(at) });
     let last = { progress: '', atMs: monotonicMs() };
     const hasArrived = async (): Promise<true | null> => {
       const { confirmedLsn, lagBytes, slowestSlot, obstacle } = await this.#readStatus(0);

@@ -58,7 +58,14 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
       () => import('../commands/cluster/finish-import.ts'),
     )
       .option('-y, --yes', 'if that server was shut down: confirm that it has not run since')
-      .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
+      .option(
+        '--accept-data-loss',
+        'if that server is lost or still written to: continue with the data received so far',
+      )
+      .option(
+        '--ignore <name...>',
+        'databases or tables (DATABASE.SCHEMA.TABLE) whose last writes may be lost, such as a heartbeat',
+      )
       .option(...DRY_RUN_OPTION),
   );
 }

@@ -26,6 +26,7 @@ export interface ImportCutoverOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
   readonly acceptDataLoss?: boolean;
   readonly yes?: boolean;
+  readonly ignore?: readonly string[];
 }
 
 const POLL_MS = 100;
@@ -46,7 +47,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
     context.terminal.err(`Taking over from ${server}… Ctrl-C does not stop that.\n`);
   const requestedAtMs = Date.now();
   const command = options.acceptDataLoss ? 'force-switch' : options.yes ? 'confirmed-switch' : 'switch';
-  requestImportCutover(paths, { command, isDryRun: options.dryRun === true });
+  requestImportCutover(paths, { command, isDryRun: options.dryRun === true, ignored: options.ignore ?? [] });
   const started = await waitForAnswer(cluster).finally(() => {
     for (const { atMs, message } of readImportStatus(paths)?.notes ?? [])
       if (atMs >= requestedAtMs) context.terminal.err(`${message}.\n`);
@@ -65,6 +66,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
     const refusal = details.why === '' ? null : toErrorResponse(error).error;
     const steps = [
       `The cluster waits until it has everything that was written to ${server} by now.`,
+      'It refuses if that server commits other writes meanwhile, or has transactions that still can.',
       'It stops following, drops its slots there, and starts.',
     ];
     return printPlan(context, options, { allowed: refusal === null, member: null, steps, refusal });

@@ -1,0 +1,235 @@
+// Finds what commits on the external server (the "source") during a cutover, and what still can. It reads only what
+// every role may read, and is the same for physical and logical copies.
+//
+// The status of the transaction IDs shows exactly whether anything has committed. But ANALYZE, temporary tables and a
+// hosting service's own databases commit too, so the statistics must then show which tables were written. A session
+// reports its statistics late, so the watch waits for those that may have made a commit that nothing else explains.
+
+import {
+  type DatabaseVersions,
+  isIgnoredWriter,
+  listWrittenTables,
+  type SourceOpenness,
+  type SourceVersions,
+  type SourceWriter,
+} from '@understudy/core/import';
+import { monotonicMs, pollUntil, sleep } from '@understudy/os';
+import pg from 'pg';
+import { ADMIN_APPLICATION_NAME, type Endpoint, getFirstRow, type QueryRow } from '../client/connection.ts';
+import { USER_DATABASES_SQL } from './logical/catalog.ts';
+import { querySource } from './logical/obstacles.ts';
+
+const POLL_MS = 100;
+/** A transaction that ends within this time is judged by what it has written. */
+const OPEN_TRANSACTION_WAIT_MS = 2000;
+/** A session reports when it becomes idle, but at most this often (PGSTAT_MIN_INTERVAL in pgstat.c), plus a margin. */
+const REPORT_INTERVAL_MS = 1100;
+/** A session that stays idle reports the rest after this time (PGSTAT_IDLE_INTERVAL), plus a margin. */
+const IDLE_REPORT_MS = 10_500;
+/** Limits the transactions whose status is read. The newest are read, and so many never count as explained. */
+const MAX_TRANSACTIONS = 10_000;
+
+/** Autovacuum has no user. `backend_type` is null for another role's process, unless the role may see all statistics. */
+const PROCESSES_SQL = `SELECT * FROM pg_stat_activity WHERE datname IN (${USER_DATABASES_SQL}) AND usesysid IS NOT NULL
+  AND backend_type IS DISTINCT FROM 'walsender' AND usename !~ '^understudy_'
+  AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}')`;
+
+/** A statement holds its table's lock before its first write gives it a transaction ID. */
+const OPEN_TRANSACTIONS_SQL = `SELECT DISTINCT 'open-transaction' AS kind, datname AS database, pid AS name, virtualtransaction AS id
+  FROM (${PROCESSES_SQL}) p JOIN pg_locks USING (pid) WHERE backend_xid IS NOT NULL OR mode = 'RowExclusiveLock'`;
+
+/** Temporary tables, ANALYZE and the import itself write to these catalogs. */
+const NOISY_CATALOGS =
+  '^pg_(statistic.*|class|attribute|attrdef|type|(sh)?depend|namespace|index|constraint|sequence|publication.*|subscription.*)$';
+
+/** DDL and TRUNCATE give a table's row in pg_class another xmin, whereas VACUUM and ANALYZE update it in place. */
+const tablesSql = (includesShared: boolean): string => `SELECT nspname || '.' || relname AS name,
+    concat(c.xmin, ' ', pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid)) AS version,
+    c.oid, pg_stat_get_autoanalyze_count(c.oid) + pg_stat_get_analyze_count(c.oid) AS analyses, reltuples > 0 AND NOT relisshared AS has_rows,
+    (relisshared AND NOT ${includesShared}) OR (nspname = 'pg_catalog' AND relname ~ '${NOISY_CATALOGS}') AS is_noisy
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't'`;
+
+interface Statistics {
+  readonly versions: SourceVersions;
+  /** How often each table with rows was analyzed. ANALYZE commits a transaction for such a table. */
+  readonly analyses: ReadonlyMap<string, string | null | undefined>;
+}
+
+interface Start extends Statistics {
+  /** A pg_snapshot. */
+  readonly snapshot: string;
+  /** Seconds since 1970, by the source's clock. */
+  readonly at: string;
+}
+
+/** Watches a source from one moment on. All methods throw the errors of withConnection. */
+export class WriterWatch {
+  readonly #source: Endpoint;
+  readonly #ignored: readonly string[];
+  readonly #start: Start;
+
+  private constructor(source: Endpoint, ignored: readonly string[], start: Start) {
+    this.#source = source;
+    this.#ignored = ignored;
+    this.#start = start;
+  }
+
+  /** Returns null if the source is a replica, on which nothing commits. For `ignored`, see `isIgnoredWriter`. */
+  static async begin(source: Endpoint, ignored: readonly string[]): Promise<WriterWatch | null> {
+    const statistics = await readStatistics(source);
+    const sql =
+      'SELECT pg_current_snapshot() AS snapshot, extract(epoch FROM now()) AS at, pg_is_in_recovery() AS replica';
+    const { snapshot, at, replica } = getFirstRow(await querySource<'snapshot' | 'at' | 'replica'>(source, sql));
+    return replica === 't' ? null : new WriterWatch(source, ignored, { ...statistics, snapshot, at });
+  }
+
+  /**
+   * Lists what has committed since the start, and what still can.
+   *
+   * @param markers The 32-bit IDs of the import's own transactions.
+   * @param isDryRun If true, leaves out the subscriptions that a cutover would disable.
+   */
+  async listWriters(markers: readonly number[], isDryRun: boolean): Promise<readonly SourceWriter[]> {
+    // In this order, a transaction that commits between the two is not missed.
+    const pending = await this.#listPending(isDryRun);
+    return [...(await this.listCommits(markers, pending.length === 0 && !isDryRun)), ...pending];
+  }
+
+  /** Lists the tables that were written since the start. Only with `awaitsReports`, the list is complete. */
+  async listCommits(markers: readonly number[], awaitsReports: boolean): Promise<readonly SourceWriter[]> {
+    const { xids, at, hasStatistics } = await this.#readCommits(markers);
+    if (xids.length === 0) return [];
+    const deadlineAtMs = monotonicMs() + IDLE_REPORT_MS + REPORT_INTERVAL_MS;
+    const unexplained = await this.#countOutsideIgnoredTables(xids);
+    for (; ; await sleep(POLL_MS)) {
+      const busy = await this.#listUnreportedSessions(at);
+      const { versions, analyses } = await readStatistics(this.#source);
+      const written = this.#withoutIgnored(listWrittenTables(this.#start.versions, versions));
+      const analyzed = [...analyses].filter(([key, count]) => count !== (this.#start.analyses.get(key) ?? '0'));
+      if (written.length > 0 || unexplained <= analyzed.length || !awaitsReports) return written;
+      if (!hasStatistics) return [{ kind: 'commit', database: null, name: 'track_counts is off' }];
+      if (busy.length === 0 || monotonicMs() > deadlineAtMs) return busy;
+    }
+  }
+
+  async #listPending(isDryRun: boolean): Promise<readonly SourceWriter[]> {
+    let open = await this.#queryWriters(OPEN_TRANSACTIONS_SQL);
+    const haveEnded = async (): Promise<true | null> => {
+      const ids = new Set((await this.#queryWriters(OPEN_TRANSACTIONS_SQL)).map(({ id }) => id));
+      open = open.filter(({ id }) => ids.has(id));
+      return open.length === 0 || null;
+    };
+    if (open.length > 0) await pollUntil(haveEnded, { intervalMs: POLL_MS, timeoutMs: OPEN_TRANSACTION_WAIT_MS });
+    const lasting = await this.#queryWriters(
+      `SELECT 'prepared-transaction' AS kind, database, quote_literal(gid) AS name FROM pg_prepared_xacts
+        UNION ALL SELECT 'subscription', datname, subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+          WHERE subenabled AND NOT (${isDryRun} AND pg_has_role(subowner, 'USAGE'))`,
+    );
+    return [...open, ...lasting];
+  }
+
+  /** Reads the transactions that have committed since the start: those that ran then, and those that began later. */
+  async #readCommits(markers: readonly number[]): Promise<{ xids: string[]; at: string; hasStatistics: boolean }> {
+    const sql = `SELECT extract(epoch FROM clock_timestamp()) AS at, current_setting('track_counts') AS counts, array_to_string(ARRAY(
+        SELECT id::xid FROM (SELECT pg_snapshot_xip(old) UNION ALL
+            SELECT generate_series(greatest(first, next - ${MAX_TRANSACTIONS}), next - 1)::text::xid8) ids (id)
+          WHERE pg_xact_status(id) = 'committed'), ' ') AS xids
+      FROM (SELECT old, pg_snapshot_xmax(old)::text::bigint AS first, pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next
+        FROM CAST('${this.#start.snapshot}' AS pg_snapshot) old) bounds`;
+    const { xids, at, counts } = getFirstRow(await querySource<'xids' | 'at' | 'counts'>(this.#source, sql));
+    const foreign = xids.split(' ').filter(xid => xid !== '' && !markers.includes(Number(xid)));
+    return { xids: foreign, at, hasStatistics: counts === 'on' };
+  }
+
+  /** Counts the transactions that have left no row in an ignored table. */
+  async #countOutsideIgnoredTables(xids: readonly string[]): Promise<number> {
+    const rest = new Set(xids);
+    for (const [database, { tables }] of this.#start.versions)
+      for (const name of tables?.keys() ?? []) {
+        if (!this.#ignored.includes(`${database}.${name}`)) continue;
+        const table = name.split('.').map(pg.escapeIdentifier).join('.');
+        const sql = `SELECT xmin::text FROM ${table} WHERE xmin = ANY ('{${xids.join()}}') GROUP BY 1`;
+        // If the table cannot be read, the statistics decide.
+        for (const { xmin } of await querySource<'xmin'>({ ...this.#source, database }, sql).catch(() => []))
+          rest.delete(xmin);
+      }
+    return rest.size;
+  }
+
+  /** Lists the sessions that may have committed between the start and `at` without having reported it yet. */
+  #listUnreportedSessions(at: string): Promise<readonly SourceWriter[]> {
+    const due = `to_timestamp(${at}) + interval '${REPORT_INTERVAL_MS} ms'`;
+    return this.#queryWriters(
+      `SELECT 'busy-session' AS kind, datname AS database, pid AS name FROM (${PROCESSES_SQL}) p
+        WHERE CASE WHEN state_change IS NULL THEN now() < ${due}
+          WHEN backend_start > to_timestamp(${at}) THEN false
+          WHEN xact_start < to_timestamp(${this.#start.at}) THEN false
+          WHEN state = 'active' THEN query_start < ${due}
+          WHEN state_change < to_timestamp(${this.#start.at}) THEN false
+          WHEN state = 'idle' THEN state_change < ${due} AND state_change > now() - interval '${IDLE_REPORT_MS} ms'
+          ELSE xact_start < ${due} END`,
+    );
+  }
+
+  async #queryWriters(sql: string): Promise<readonly (SourceWriter & QueryRow)[]> {
+    return this.#withoutIgnored((await querySource(this.#source, sql)) as readonly (SourceWriter & QueryRow)[]);
+  }
+
+  #withoutIgnored<T extends SourceWriter>(writers: readonly T[]): readonly T[] {
+    return writers.filter(writer => !isIgnoredWriter(writer, this.#ignored));
+  }
+}
+
+async function readStatistics(source: Endpoint): Promise<Statistics> {
+  const databases = await querySource<'datname' | 'version'>(
+    source,
+    `SELECT datname, tup_inserted + tup_updated + tup_deleted AS version FROM pg_stat_database
+      WHERE datname IN (${USER_DATABASES_SQL}) ORDER BY datid`,
+  );
+  const versions = new Map<string, DatabaseVersions>();
+  const analyses = new Map<string, string | null | undefined>();
+  let includesShared = true;
+  for (const { datname: database, version } of databases) {
+    const rows: readonly QueryRow<'name' | 'version'>[] | null = await querySource<'name' | 'version'>(
+      { ...source, database },
+      tablesSql(includesShared),
+    ).catch((error: Error) => {
+      // The server has answered, so the role is not admitted to this database.
+      if (error.cause instanceof pg.DatabaseError) return null;
+      throw error;
+    });
+    includesShared &&= rows === null;
+    for (const row of rows ?? [])
+      if (row['has_rows'] === 't') analyses.set(`${row['oid']} ${database}`, row['analyses']);
+    const tables = rows?.filter(row => row['is_noisy'] !== 't').map(row => [row.name, row.version] as const);
+    versions.set(database, { version, tables: tables ? new Map(tables) : null });
+  }
+  return { versions, analyses };
+}
+
+/** Reads whether the source would let a new session write. Throws the errors of withConnection. */
+export async function readSourceOpenness(source: Endpoint): Promise<SourceOpenness> {
+  const setting = 'default_transaction_read_only';
+  const [own] = await querySource<'setting' | 'source'>(
+    { ...source, keepsSessionDefaults: true },
+    `SELECT setting, source FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '${setting}'`,
+  );
+  // A setting of this session's role or database hides the server's.
+  const readOnly = own?.setting === 'on' && !/user|database/.test(own.source);
+  const databases = await querySource<'datname'>(
+    source,
+    `SELECT datname FROM pg_database d WHERE datname IN (${USER_DATABASES_SQL}) AND datallowconn AND NOT coalesce(
+      (SELECT split_part(s, '=', 2) FROM pg_db_role_setting, unnest(setconfig) s
+        WHERE setrole = 0 AND setdatabase IN (0, d.oid) AND s ^@ '${setting}=' ORDER BY setdatabase DESC LIMIT 1), '${readOnly}')::boolean ORDER BY 1`,
+  );
+  const processes = await querySource<'type'>(
+    source,
+    `SELECT coalesce(backend_type, 'client backend') AS type FROM (${PROCESSES_SQL}) p WHERE application_name <> 'Patroni'`,
+  );
+  const workers = processes.map(({ type }) => type).filter(type => type !== 'client backend');
+  return {
+    writableDatabases: databases.map(({ datname }) => datname),
+    sessions: processes.length - workers.length,
+    workers: [...new Set(workers)],
+  };
+}
