@@ -10,6 +10,7 @@ describe.runIf(has('postgresql-15', 'psql'))('the cutover of a copy', () => {
   it.each([
     ['is refused after a rotated password and a restart', 18, { reason: expect.stringContaining('login') }],
     ['is refused after a failover to a replica that lags', 60, { reason: expect.stringContaining('diverged') }],
+    ['is refused until a forgotten writer has stopped', 14, { kind: 'cutover' }],
     ['names NOLOGIN although a logical copy has started again since', 351, { kind: 'cutover' }],
   ])('%s', async (_, seed, outcome) => {
     expect(await runScenario(generateScenario(seed), UNDERSTUDY_BIN)).toMatchObject(outcome);

@@ -82,6 +82,7 @@ class Run {
     await this.#waitForCopy();
     await this.#stopApplication();
     if (hasLateKill) await this.#apply('kill-import');
+    if (this.#scenario.hasForgottenWriter) await this.#tryBesideForgottenWriter();
     const dryRun = hasDryRun ? await this.#finishImport('--dry-run') : null;
     const result = await this.#finishImport();
     const output = result.stderr + result.stdout;
@@ -189,6 +190,22 @@ class Run {
       await source.sql('postgres', "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'");
     }
     await this.stopWriter();
+  }
+
+  /** The writer overrides the operator's measure. Beside it, a dry run must pass, and a cutover must be refused. */
+  async #tryBesideForgottenWriter(): Promise<void> {
+    const insert = "insert into public.ledger select least(min(id), 0) - 1, 'forgotten' from public.ledger";
+    const stop = new AbortController();
+    const write = async (): Promise<void> => {
+      while (!stop.signal.aborted) await this.#source.sql('shop', insert);
+    };
+    const request = async (): Promise<void> => {
+      if (this.#scenario.hasDryRun) expectSuccess(await this.#finishImport('--dry-run'));
+      const { code, stderr } = await this.#finishImport();
+      assert.equal(code, EXIT_REFUSED, `a forgotten writer did not refuse the cutover: ${stderr}`);
+      assert.match(stderr, /the\s+database\s+shop/);
+    };
+    await Promise.all([write(), request().finally(() => stop.abort())]);
   }
 
   /** Confirms only what is true: that the source has stayed stopped since a shutdown that the copy could see. */

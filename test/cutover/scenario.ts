@@ -51,6 +51,8 @@ export interface Scenario {
   readonly isSuperuser: boolean;
   /** Whether the import is killed once more, after the writers were stopped. */
   readonly hasLateKill: boolean;
+  /** Whether a writer that connects for each request goes on until a cutover has been refused because of it. */
+  readonly hasForgottenWriter: boolean;
 }
 
 /** Returns true if a fault is still in force after these events. */
@@ -88,11 +90,30 @@ export function generateScenario(seed: number): Scenario {
   const [stop, hasDryRun] = [random.pick(STOPS), random.chance(0.5)];
   // Only a superuser can read custom settings.
   const isSuperuser = random.chance(0.5) || method === 'logical' || events.includes('set-custom');
-  const scenario = { method, events, stop, hasDryRun, isSuperuser, hasLateKill: false } as const;
-  return { ...scenario, hasLateKill: random.chance(0.25) && stop !== 'shutdown' && !mayBeRefused(scenario) };
+  const scenario: Scenario = {
+    method,
+    events,
+    stop,
+    hasDryRun,
+    isSuperuser,
+    hasLateKill: false,
+    hasForgottenWriter: false,
+  };
+  const isReachable = stop !== 'shutdown' && !mayBeRefused(scenario);
+  return {
+    ...scenario,
+    hasLateKill: random.chance(0.25) && isReachable,
+    hasForgottenWriter: random.chance(0.4) && isReachable && stop !== 'disallow-connections',
+  };
 }
 
-export function formatScenario({ method, events, stop, hasDryRun, isSuperuser, hasLateKill }: Scenario): string {
-  const end = [stop, hasLateKill && 'kill-import', hasDryRun && 'dry run'].filter(Boolean);
+export function formatScenario(scenario: Scenario): string {
+  const { method, events, stop, hasDryRun, isSuperuser, hasLateKill, hasForgottenWriter } = scenario;
+  const end = [
+    stop,
+    hasLateKill && 'kill-import',
+    hasForgottenWriter && 'forgotten writer',
+    hasDryRun && 'dry run',
+  ].filter(Boolean);
   return `${method}${isSuperuser ? '' : ', no superuser'}: ${events.join(', ')}; ${end.join(', ')}`;
 }
