@@ -29,7 +29,7 @@ const IDLE_REPORT_MS = 10_500;
 /** Limits the transactions whose status is read. The newest are read, and so many never count as explained. */
 const MAX_TRANSACTIONS = 10_000;
 
-/** Autovacuum has no user. `backend_type` is null for another role's process, unless the role may see all statistics. */
+/** Autovacuum has no user. `backend_type` is null for other roles' processes, except with pg_read_all_stats. */
 const PROCESSES_SQL = `SELECT * FROM pg_stat_activity WHERE datname IN (${USER_DATABASES_SQL}) AND usesysid IS NOT NULL
   AND backend_type IS DISTINCT FROM 'walsender' AND usename !~ '^understudy_'
   AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}')`;
@@ -76,11 +76,11 @@ export class WriterWatch {
 
   /** Returns null if the source is a replica, on which nothing commits. For `ignored`, see `isIgnoredWriter`. */
   static async begin(source: Endpoint, ignored: readonly string[]): Promise<WriterWatch | null> {
-    const statistics = await readStatistics(source);
     const sql =
       'SELECT pg_current_snapshot() AS snapshot, extract(epoch FROM now()) AS at, pg_is_in_recovery() AS replica';
     const { snapshot, at, replica } = getFirstRow(await querySource<'snapshot' | 'at' | 'replica'>(source, sql));
-    return replica === 't' ? null : new WriterWatch(source, ignored, { ...statistics, snapshot, at });
+    if (replica === 't') return null;
+    return new WriterWatch(source, ignored, { ...(await readStatistics(source)), snapshot, at });
   }
 
   /**
@@ -106,6 +106,8 @@ export class WriterWatch {
       const { versions, analyses } = await readStatistics(this.#source);
       const written = this.#withoutIgnored(listWrittenTables(this.#start.versions, versions));
       const analyzed = [...analyses].filter(([key, count]) => count !== (this.#start.analyses.get(key) ?? '0'));
+      // If only ANALYZE has committed, an idle session has reported writes from before the start.
+      if (written.length > 0 && (await this.#readCommits(markers)).xids.length <= analyzed.length) return [];
       if (written.length > 0 || unexplained <= analyzed.length || !awaitsReports) return written;
       if (!hasStatistics) return [{ kind: 'commit', database: null, name: 'track_counts is off' }];
       if (busy.length === 0 || monotonicMs() > deadlineAtMs) return busy;

@@ -56,6 +56,14 @@ describe('the watch for writers during a cutover', () => {
     expect(await watch(act)).toBe('');
   });
 
+  test('does not take an earlier write that is reported late for the commit of ANALYZE', async () => {
+    const session = await openSession();
+    await session.query('TABLE orders');
+    await session.query('INSERT INTO cache VALUES (1)');
+    const act = () => session.query('SELECT pg_stat_force_next_flush()').then(() => inShop('ANALYZE orders'));
+    expect(await watch(act)).toBe('');
+  });
+
   test.each([
     ['DELETE FROM orders WHERE n = 1', 'public.orders'],
     ['INSERT INTO cache VALUES (1)', 'public.cache'],
