@@ -1,6 +1,7 @@
 // Servers that Understudy did not create: inspection and import.
 
-export { withLocalServer } from './import/local-server.ts';
+export type { ImportJournal, ImportProgress } from './import/journal.ts';
+export { stopLeftoverPostmaster, withLocalServer } from './import/local-server.ts';
 export { findPgDumpDirectory } from './import/logical/dump-programs.ts';
 export { runLogicalImport } from './import/logical/import.ts';
 export {

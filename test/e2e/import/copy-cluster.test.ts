@@ -1,3 +1,4 @@
+import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { readControlFile } from '@understudy/postgres/formats';
 import { expect, it, onTestFinished } from 'vitest';
@@ -51,6 +52,8 @@ it.runIf(has('postgresql-15', 'psql'))(
     const { old, copy } = await follow(['--provider', 'system'], ['--provider', 'embedded', '--postgres', '18']);
     const { systemId } = await readControlFile(join(copy.data, 'members', 'n1', 'data'));
     await psql(old, `select pg_create_logical_replication_slot('pg_1_sync_2_${systemId}', 'pgoutput')`);
+    // During the table sync, a copy has no record to continue from.
+    await rm(inspectLocalCluster(copy.data).paths.importRecord);
     process.kill(inspectLocalCluster(copy.data).supervisorPid!, 'SIGKILL');
     await until('the next supervisor drops it', async () => !(await psql(old, SLOTS)).includes(systemId));
     expectSuccess(await copy.command('destroy', '--yes'));

@@ -103,6 +103,18 @@ describe.runIf(has('postgresql-15'))('a physical copy that follows', () => {
     await expectCompleteCutover();
   });
 
+  it('follows again after a kill during which the source was down', async () => {
+    unmanaged.stop(server);
+    const killed = supervisorPid();
+    process.kill(killed, 'SIGKILL');
+    await whenImport('the next supervisor', ({ pid, phase }) => pid !== killed && phase === 'following').finally(() =>
+      unmanaged.start(server),
+    );
+    await whenStreaming();
+    await expectCompleteCutover();
+    expect(await finish()).toMatchObject({ code: 0, stderr: expect.stringContaining('everything that was written') });
+  });
+
   it('stays when the source has removed its WAL, and says so', async () => {
     await lockOut();
     await onSource('select pg_drop_replication_slot(slot_name) from pg_replication_slots');

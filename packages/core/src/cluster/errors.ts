@@ -259,7 +259,7 @@ export const ERROR_CATALOG = {
   'copy-unfinished': {
     message: 'The copy of {server} into {path} was interrupted.',
     action:
-      'Run the same `understudy up …` again. A physical copy that was following continues, and anything else starts from the beginning. Or give up with `understudy destroy`, which also drops the slots on that server.',
+      'Run the same `understudy up …` again. A copy that was following continues, and anything else starts from the beginning. Or give up with `understudy destroy`, which also drops the slots on that server.',
     exit: 'refused',
   },
   'init-failed': {

@@ -88,8 +88,8 @@ export interface Connection {
 
 export interface ConnectionOptions {
   /**
-   * Limits the whole operation, from the TCP connect to the last response. With null there is no timeout, and only
-   * `signal` can abort the operation.
+   * Limits the whole operation, from the TCP connect to the last response. With null only the login has a timeout,
+   * and `signal` or the loss of the peer ends the operation.
    */
   readonly timeoutMs: number | null;
   readonly applicationName?: string;
@@ -138,7 +138,8 @@ export function queryOnce<NotNull extends string = never>(
  * Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections.
  */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
-const TLS_FILES_TIMEOUT_MS = 60_000;
+/** Limits the login of an operation that has no timeout of its own. */
+const LOGIN_TIMEOUT_MS = 60_000;
 /** No client waits for these connections, and a copy that has run for hours should outlast a short interruption. */
 const KEEPALIVE_IDLE_MS = 30_000;
 
@@ -148,7 +149,7 @@ const KEEPALIVE_IDLE_MS = 30_000;
  */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<ReusableConnection> {
   const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
-  const tlsTimeoutMs = options.timeoutMs ?? TLS_FILES_TIMEOUT_MS;
+  const tlsTimeoutMs = options.timeoutMs ?? LOGIN_TIMEOUT_MS;
   let firstError: unknown = null;
   const { fallbacks = [], ...preferred } = endpoint;
   const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
@@ -158,7 +159,7 @@ export async function openConnection(endpoint: Endpoint, options: ConnectionOpti
       throw new PostgresError('server-unresponsive', `the TLS files could not be read within ${tlsTimeoutMs} ms`);
     for (const database of databases) {
       const connection = new ReusableConnection(candidate, ssl, database, options.applicationName);
-      const timeoutMs = deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs());
+      const timeoutMs = deadlineAtMs === null ? LOGIN_TIMEOUT_MS : Math.max(1, deadlineAtMs - monotonicMs());
       try {
         await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.connect());
         return connection;

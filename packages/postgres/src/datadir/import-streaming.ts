@@ -122,6 +122,8 @@ const CUT_OFF_REFUSAL =
 export interface Cutover {
   /** The reason why writes from before the cutover may be missing, in the form of an obstacle. */
   readonly doubt: string | null;
+  /** True if the cutover was decided without the source, which is then not asked again. */
+  readonly isSourceGone?: boolean;
 }
 
 /** A complete physical copy that follows its source as a standby. It accepts no connections. */
@@ -190,7 +192,7 @@ export class ImportStandby {
       }
       const reason = outcome.kind === 'caught-up' ? await this.#options.checkWriters?.() : null;
       if (reason) outcome = { kind: 'refused', reason };
-      if (outcome.kind !== 'refused') return { doubt: outcome.doubt };
+      if (outcome.kind !== 'refused') return { doubt: outcome.doubt, isSourceGone: outcome.kind === 'source-gone' };
       await onCutoverRefused(outcome.reason, outcome.needsConfirmation);
     }
   }

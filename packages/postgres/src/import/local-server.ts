@@ -1,13 +1,16 @@
 // Runs the PostgreSQL server of an import, which only the import connects to.
 
+import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { shutDownPostmaster } from '../datadir/import-streaming.ts';
 import { readControlFile } from '../formats/control-file.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
 import { readLogTail } from '../instance/log-file.ts';
-import { spawnPostmaster } from '../instance/postmaster.ts';
+import { attachToPostmaster, findPostmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { runStatements } from './logical/catalog.ts';
 
 const START_TIMEOUT_MS = 120_000;
@@ -15,12 +18,21 @@ const START_TIMEOUT_MS = 120_000;
 const SETTINGS = [
   'listen_addresses=127.0.0.1',
   'synchronous_standby_names=',
-  // The data directory is synced after the import.
+  // The data directory is synced after the import. A copy that must survive a power cut before that overrides this.
   'fsync=off',
   'archive_mode=off',
   // The source still runs its pg_cron jobs, so they must not run on the copy as well.
   'cron.max_running_jobs=0',
 ];
+
+/** Stops a server that an earlier, killed import has left running. */
+export async function stopLeftoverPostmaster(directory: string): Promise<void> {
+  const postmaster = await findPostmaster(directory);
+  if (postmaster !== null) await shutDownPostmaster(attachToPostmaster(postmaster));
+  await killLeftoverServer(directory);
+  // PostgreSQL would not start if the PID in this file belongs to a zombie or, after a reboot, to another process.
+  await rm(join(directory, 'postmaster.pid'), { force: true });
+}
 
 /**
  * Starts a server on the member's data directory with additional `name=value` settings, calls `use`, and shuts the

@@ -4,7 +4,7 @@
 import { randomBytes } from 'node:crypto';
 import type { Endpoint } from '../client/connection.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
-import { runStatements } from './logical/catalog.ts';
+import { queryColumn, runStatements } from './logical/catalog.ts';
 
 /** Keeps the imported event triggers from firing on the import's own DDL. */
 export const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
@@ -36,18 +36,30 @@ const obstaclesSql = (condition: string): string => `WITH t AS (
 
 /**
  * Lets the owners write to the tables whose pg_class row `c` meets `condition`, until the returned function is called.
- * `target` is a superuser's endpoint on a server without other clients. Throws the errors of withConnection.
+ * `target` is a superuser's endpoint on a server without other clients. `remember` gets the statements of that
+ * function before anything is changed. Throws the errors of withConnection.
  */
 export async function allowOwnersToLoad(
   target: Endpoint,
   condition: string,
   signal: AbortSignal,
+  remember?: (restore: readonly string[]) => Promise<void>,
 ): Promise<() => Promise<unknown>> {
   const obstacles = await runStatements<'lift' | 'restore'>(target, [obstaclesSql(condition)], signal);
   const run = (step: 'lift' | 'restore') =>
     runStatements(target, [DISABLE_TRIGGERS_SQL, ...obstacles.map(each => each[step])], signal);
+  if (obstacles.length > 0) await remember?.([DISABLE_TRIGGERS_SQL, ...obstacles.map(each => each.restore)]);
   await run('lift');
   return () => run('restore');
+}
+
+/** Drops the logins that an interrupted {@link withLoginFor} has left. Throws the errors of withConnection. */
+export async function dropLeftoverLogins(target: Endpoint): Promise<void> {
+  for (const user of await queryColumn(
+    target,
+    "SELECT rolname FROM pg_roles WHERE rolname ~ '^understudy_load_[0-9a-f]{12}$'",
+  ))
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP OWNED BY ${user}`, `DROP ROLE ${user}`]);
 }
 
 /**

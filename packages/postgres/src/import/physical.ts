@@ -31,16 +31,18 @@ import { retainWal, type WalRetention } from '../datadir/wal-retention.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { ensureManagedObjects } from '../inspection/roles.ts';
-import { killLeftoverServer } from '../instance/fence.ts';
 import { readLogTail } from '../instance/log-file.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
-import { attachToPostmaster, findPostmaster, spawnPostmaster } from '../instance/postmaster.ts';
+import { spawnPostmaster } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';
-import { withLocalServer } from './local-server.ts';
+import { listLinkedTablespaces } from '../instance/tablespaces.ts';
+import type { ImportJournal } from './journal.ts';
+import { stopLeftoverPostmaster, withLocalServer } from './local-server.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
+import { isOutage, querySource } from './logical/obstacles.ts';
 import type { ImportResult } from './result.ts';
 import { importSlotName } from './source-slots.ts';
-import { copyUnloggedData } from './unlogged-data.ts';
+import { copyUnloggedData, type LiftedRights } from './unlogged-data.ts';
 import { readWriteAccess } from './write-access.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
@@ -107,7 +109,16 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
   };
 }
 
+export interface PhysicalImportProgress {
+  readonly cutover: Cutover | null;
+  readonly lifted?: LiftedRights;
+  /** Set when only the rename of the staging directory remains. */
+  readonly result?: ImportResult;
+}
+
 export interface PhysicalImportOptions {
+  /** Only for a copy that follows. Without it, an interrupted cutover cannot continue. */
+  readonly journal?: ImportJournal<PhysicalImportProgress> | undefined;
   readonly onProgress: (progress: CloneProgress) => void;
   /**
    * Options for streaming from the source after the base backup, until the cutover. If null, the copy is as of the end
@@ -133,8 +144,8 @@ export async function readResumableSystemId(paths: MemberPaths): Promise<string 
  * source's configuration files are discarded, because they were written for another machine. The superuser is
  * created if necessary, and gets this cluster's password.
  *
- * A copy that has begun to follow stays after an error, and any other is removed. The next call continues with a copy
- * that was not promoted. The caller drops the slot of a following copy (`dropImportSlots`).
+ * A copy that has begun to follow stays after an error, and any other is removed. The next call continues with it,
+ * at any step, and even if the source does not answer. The caller drops its slot (`dropImportSlots`).
  *
  * @throws The errors of cloneServer, and `initdb-failed`.
  */
@@ -144,18 +155,45 @@ export async function runPhysicalImport(
   options: PhysicalImportOptions,
 ): Promise<ImportResult> {
   const { account, paths } = spec;
-  const { followOptions, signal } = options;
+  const { followOptions, journal, signal } = options;
   const staging = stagingDirectoryPath(paths);
   const copy = { ...spec, paths: { ...paths, dataDirectory: staging } };
   const marker = join(staging, RESUMABLE_MARKER);
   const slotName = importSlotName(paths.dataDirectory);
-  const systemId = await readResumableSystemId(paths);
-  await assertCanCopy(spec, source, { systemId, signal });
   await stopLeftoverPostmaster(staging);
-  const retention = systemId === null ? await retainWal(source, followOptions && slotName, signal) : null;
+  const saved = journal?.saved;
+  const finish = async (progress: PhysicalImportProgress): Promise<ImportResult> => {
+    let { result } = progress;
+    if (result === undefined) {
+      await rm(marker, { force: true });
+      await writeInheritedSettingsFile(account, staging, options.getInheritedSettings());
+      const prepared = await prepareAsMember(copy, source, progress, options);
+      result = { ...progress.cutover, ...prepared, detachedSubscriptions: [] };
+      await journal?.save({ cutover: progress.cutover, result });
+    }
+    if (await exists(staging)) await installStagingDirectory(spec, signal);
+    return result;
+  };
+  const systemId = await readResumableSystemId(paths);
+  if (!saved?.cutover)
+    await querySource(source, 'SELECT', signal)
+      .then(() => assertCanCopy(spec, source, { systemId, signal }))
+      .catch(async (error: unknown) => {
+        // Only the source can tell whether a tablespace is its own directory, to which the copy must not write.
+        if (systemId === null || !isOutage(error) || (await listLinkedTablespaces(staging)).length > 0) throw error;
+      });
   // The source may be lost by now, so a copy that has followed stays even if its cutover fails.
-  let hasFollowed = systemId !== null;
+  let hasFollowed = systemId !== null || Boolean(saved?.cutover);
+  const retention = hasFollowed ? null : await retainWal(source, followOptions && slotName, signal);
   try {
+    if (saved?.cutover) {
+      if (saved.result === undefined) {
+        // Archive recovery completes the promotion wherever that has stopped, and empties the unlogged relations.
+        await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
+        for (const name of ['promote', 'standby.signal']) await rm(join(staging, name), { force: true });
+      }
+      return await finish(saved);
+    }
     if (retention !== null) await copyFiles(copy, source, retention, options);
     let cutover: Cutover | null = null;
     if (followOptions === null) {
@@ -166,9 +204,11 @@ export async function runPhysicalImport(
       await syncTree(staging);
       await writeFileAtomically(account, marker, '');
       hasFollowed = true;
+      await journal?.save({ cutover: null });
       const standby = new ImportStandby(copy, source, slotName, followOptions);
       try {
         cutover = await standby.followUntilCutover(() => retention?.close());
+        await journal?.save({ cutover });
         await rm(marker);
         await syncDirectory(staging);
         await standby.promote();
@@ -176,10 +216,7 @@ export async function runPhysicalImport(
         await standby.stop();
       }
     }
-    await writeInheritedSettingsFile(account, staging, options.getInheritedSettings());
-    const prepared = await prepareAsMember(copy, source, signal);
-    await installStagingDirectory(spec, signal);
-    return { ...cutover, ...prepared, detachedSubscriptions: [] };
+    return await finish({ cutover });
   } catch (error) {
     if (!hasFollowed) await rm(staging, { recursive: true, force: true });
     throw toCloneError(error, signal);
@@ -259,12 +296,14 @@ async function withHotStandby(
 async function prepareAsMember(
   copy: ServerSpec,
   source: Endpoint,
-  signal: AbortSignal,
-): Promise<Pick<ImportResult, 'uncopiedRelations' | 'writeAccess'>> {
+  { cutover, lifted }: PhysicalImportProgress,
+  { journal, signal }: PhysicalImportOptions,
+): Promise<Pick<ImportResult, 'uncopiedRelations' | 'isSourceGone' | 'writeAccess'>> {
   const { account, credentials, provider } = copy;
   const directory = copy.paths.dataDirectory;
   await writeIsolatedServerSettings(copy, directory);
-  const recoverySettings = await computeRecoverySettings(copy, directory);
+  // A copy that has not followed starts again after a power cut, and its whole directory is synced afterwards.
+  const settings = [`fsync=${cutover === null ? 'off' : 'on'}`, ...(await computeRecoverySettings(copy, directory))];
   await runSingleUser({
     account,
     provider,
@@ -273,15 +312,19 @@ async function prepareAsMember(
       ...restoreAsNewClusterStatements(credentials),
       createOrAlterSuperuserSql(credentials.superuserRole, createScramVerifier(credentials.superuser)),
     ],
-    // fsync can be off, because the whole directory is synced afterwards.
-    settings: ['restore_command=false', 'hot_standby=off', 'fsync=off', ...recoverySettings],
+    settings: ['restore_command=false', 'hot_standby=off', ...settings],
     signal,
   });
-  return await withLocalServer(copy, recoverySettings, signal, async (target, workSignal) => {
-    const uncopiedRelations = await copyUnloggedData(source, target, workSignal);
+  return await withLocalServer(copy, settings, signal, async (target, workSignal) => {
+    const unlogged = await copyUnloggedData(source, target, {
+      isSourceGone: cutover?.isSourceGone ?? false,
+      lifted: lifted ?? null,
+      saveLifted: async rights => await journal?.save({ cutover, lifted: rights }),
+      signal: workSignal,
+    });
     // Replicas may be cloned, and clients may log in, before the primary's agent has made its first repair.
     await ensureManagedObjects(target, { timeoutMs: SETUP_TIMEOUT_MS, signal: workSignal }, credentials);
-    return { uncopiedRelations, writeAccess: await readWriteAccess(target) };
+    return { ...unlogged, writeAccess: await readWriteAccess(target) };
   });
 }
 
@@ -290,11 +333,4 @@ function createOrAlterSuperuserSql(role: string, verifier: string): string {
   return `DO $$ BEGIN
     IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${role}') THEN ALTER ROLE ${role} ${attributes};
     ELSE CREATE ROLE ${role} ${attributes}; END IF; END $$`;
-}
-
-/** Stops a postmaster that an earlier, killed import left streaming from the source. */
-async function stopLeftoverPostmaster(directory: string): Promise<void> {
-  const postmaster = await findPostmaster(directory);
-  if (postmaster !== null) await shutDownPostmaster(attachToPostmaster(postmaster));
-  await killLeftoverServer(directory);
 }

@@ -5,6 +5,7 @@ import { hostname } from 'node:os';
 import pg from 'pg';
 import { type Endpoint, queryOnce } from '../client/connection.ts';
 import { runStatements } from './logical/catalog.ts';
+import { isOutage, querySource } from './logical/obstacles.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
 const TERMINATION_TIMEOUT_MS = 5000;
@@ -40,15 +41,35 @@ export async function listImportSlots(source: Endpoint, pattern: string): Promis
   }));
 }
 
-/** Drops those slots with their publications. The copy's server must be stopped. Throws connection errors. */
-export async function dropImportSlots(source: Endpoint, pattern: string): Promise<void> {
+/**
+ * Drops those slots with their publications, and in `databases` also the publications that have lost their slots. The
+ * copy's server must be stopped. Throws connection errors.
+ */
+export async function dropImportSlots(
+  source: Endpoint,
+  pattern: string,
+  databases: readonly string[] = [],
+): Promise<void> {
   for (const { name, database } of await listImportSlots(source, pattern)) {
     const slot = `pg_replication_slots WHERE slot_name = ${pg.escapeLiteral(name)}`;
-    await runStatements(database === null ? source : { ...source, database }, [
-      // After a lost link, a WAL sender may still hold the slot.
-      `SELECT pg_terminate_backend(active_pid, ${TERMINATION_TIMEOUT_MS}) FROM ${slot}`,
-      `SELECT pg_drop_replication_slot(slot_name) FROM ${slot}`,
-      ...(database === null ? [] : [`DROP PUBLICATION IF EXISTS ${pg.escapeIdentifier(name)}`]),
-    ]);
+    await runStatements(
+      database === null ? source : { ...source, database },
+      [
+        // After a lost link, a WAL sender may still hold the slot.
+        `SELECT pg_terminate_backend(active_pid, ${TERMINATION_TIMEOUT_MS}) FROM ${slot}`,
+        `SELECT pg_drop_replication_slot(slot_name) FROM ${slot}`,
+        ...(database === null ? [] : [`DROP PUBLICATION IF EXISTS ${pg.escapeIdentifier(name)}`]),
+      ],
+      undefined,
+      QUERY_TIMEOUT_MS + TERMINATION_TIMEOUT_MS,
+    );
+  }
+  const sql = `SELECT format('DROP PUBLICATION %I', pubname) AS drop FROM pg_publication WHERE pubname ~ ${pg.escapeLiteral(pattern)}`;
+  for (const database of databases) {
+    // A database may be closed or dropped by now.
+    const rows = await querySource<'drop'>({ ...source, database }, sql).catch((error: unknown) =>
+      isOutage(error) ? Promise.reject(error) : [],
+    );
+    for (const { drop } of rows) await querySource({ ...source, database }, drop);
   }
 }

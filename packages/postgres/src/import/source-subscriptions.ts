@@ -5,6 +5,7 @@ import { pollUntil, succeeds } from '@understudy/os';
 import pg from 'pg';
 import type { Endpoint, QueryRow } from '../client/connection.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
+import { querySource } from './logical/obstacles.ts';
 
 const WORKER_EXIT_TIMEOUT_MS = 60_000;
 const POLL_MS = 50;
@@ -17,9 +18,10 @@ export interface SourceSubscription {
 
 /** Lists the subscriptions of all databases. Any role may. Throws connection errors. */
 export async function listSubscriptions(server: Endpoint): Promise<readonly SourceSubscription[]> {
-  const rows = await runStatements<'datname' | 'subname'>(server, [
+  const rows = await querySource<'datname' | 'subname'>(
+    server,
     'SELECT datname, subname, subenabled FROM pg_subscription JOIN pg_database d ON d.oid = subdbid ORDER BY 1, 2',
-  ]);
+  );
   return rows.map(row => ({ database: row.datname, name: row.subname, isEnabled: row['subenabled'] === 't' }));
 }
 
@@ -33,10 +35,12 @@ export function formatSubscriptionName({ name, database }: Pick<SourceSubscripti
  */
 export class SubscriptionHandover {
   readonly #source: Endpoint;
-  #disabled: SourceSubscription[] = [];
+  #disabled: SourceSubscription[];
 
-  constructor(source: Endpoint) {
+  /** `disabled` are the subscriptions that an interrupted cutover may have disabled. */
+  constructor(source: Endpoint, disabled: readonly SourceSubscription[] = []) {
     this.#source = source;
+    this.#disabled = [...disabled];
   }
 
   /** The subscriptions that this object has disabled. */
@@ -46,11 +50,13 @@ export class SubscriptionHandover {
 
   /**
    * Disables the subscriptions that the role may alter, and waits until their workers have exited. Throws connection
-   * errors, and an Error if a worker does not exit in time.
+   * errors, and an Error if a worker does not exit in time. `remember` gets the candidates before any is changed.
    */
-  async disable(): Promise<void> {
-    for (const subscription of await listSubscriptions(this.#source))
-      if (subscription.isEnabled && (await this.#tryAlter(subscription, 'DISABLE'))) this.#disabled.push(subscription);
+  async disable(remember?: (candidates: readonly SourceSubscription[]) => Promise<void>): Promise<void> {
+    const enabled = (await listSubscriptions(this.#source)).filter(({ isEnabled }) => isEnabled);
+    if (enabled.length > 0) await remember?.([...this.#disabled, ...enabled]);
+    for (const subscription of enabled)
+      if (await this.#tryAlter(subscription, 'DISABLE')) this.#disabled.push(subscription);
     if (this.#disabled.length === 0) return;
     const workersSql =
       'SELECT pid FROM pg_stat_subscription JOIN pg_subscription s ON s.oid = subid WHERE pid IS NOT NULL AND NOT subenabled';
@@ -117,6 +123,7 @@ export async function restoreSubscriptionProgress(
       before.some(earlier => JSON.stringify(earlier) === JSON.stringify(progress)) &&
       states.every(state => state === 'r' || state === 'i');
     const restoreStatements = [
+      `DELETE FROM pg_subscription_rel WHERE srsubid = (SELECT s.oid ${subscription})`,
       `INSERT INTO pg_subscription_rel (srsubid, srrelid, srsubstate, srsublsn) SELECT (SELECT s.oid ${subscription}), name::regclass, state::"char", lsn
         FROM json_to_recordset(${pg.escapeLiteral(tables)}) AS t (name text, state text, lsn pg_lsn)`,
       ...(lsn

@@ -13,7 +13,10 @@ export interface ImportStatus {
   readonly source: string;
   /** The process that has written the status. */
   readonly pid: number;
-  readonly phase: 'copying' | 'following' | 'finished' | 'interrupted';
+  /** From `switching` on, the cutover is decided, and the copy cannot follow again. */
+  readonly phase: 'copying' | 'following' | 'switching' | 'finished' | 'interrupted';
+  /** True once the phase has been `switching`. A copy that does not follow has no cutover. */
+  readonly hasSwitched?: boolean;
   readonly copied: CopyProgress | null;
   /** The WAL that the copy has not applied yet. Null while none arrives. */
   readonly lagBytes: number | null;
@@ -58,6 +61,7 @@ export function readImportStatus({ importStatus }: ImportStatusPaths): ImportSta
 /** Returns a phrase such as `following 10.0.0.5:5432: 0 B behind`. */
 export function summarizeImport({ source, phase, copied, lagBytes }: ImportStatus): string {
   if (phase === 'copying') return `copying ${source}${copied === null ? '' : `: ${formatCopyProgress(copied)}`}`;
+  if (phase === 'switching') return `completing the cutover from ${source}`;
   if (phase !== 'following') return `the copy of ${source} is ${phase}`;
   return `following ${source}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`;
 }

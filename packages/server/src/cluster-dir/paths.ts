@@ -42,6 +42,8 @@ export interface ClusterPaths {
   readonly importSource: string;
   /** The write access to an import's source server, as it was when the copy began. */
   readonly importAccess: string;
+  /** Lets an import continue, from the time when it follows until its cluster exists (see import-record.ts). */
+  readonly importRecord: string;
   /** Lists the roles, rights and objects in which a logical import differs from its source server. */
   readonly importDifferences: string;
   /** The lock held by a running `restore` command. */
@@ -81,6 +83,7 @@ export function clusterPaths(root: string): ClusterPaths {
     importCutoverFile: join(root, 'run', 'following'),
     importStatus: join(root, 'run', 'import-status.json'),
     importSource: join(root, 'run', 'import-source.json'),
+    importRecord: join(root, 'run', 'import-record'),
     importAccess: join(root, 'run', 'import-access.json'),
     importDifferences: join(root, 'import-differences.txt'),
     restoreLock: join(root, 'run', 'restore.lock'),

@@ -4,11 +4,18 @@ import { formatSourceAddress, objectShape, parseJsonWithShape, UnderstudyError }
 import { isAccessible } from '@understudy/os';
 import { readdir, readFile, rm } from '@understudy/os/fs';
 import type { Endpoint } from '@understudy/postgres/client';
-import { dropImportSlots, readResumableSystemId } from '@understudy/postgres/external';
-import { memberPaths } from '@understudy/postgres/formats';
+import {
+  dropImportSlots,
+  formatSubscriptionName,
+  readResumableSystemId,
+  SubscriptionHandover,
+  stopLeftoverPostmaster,
+} from '@understudy/postgres/external';
+import { memberPaths, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';
 import { writeFileDurably } from '@understudy/store';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { readImportRecord } from './import-record.ts';
 
 interface SlotRecord {
   readonly source: Endpoint;
@@ -42,11 +49,24 @@ export async function recordImportSlots(
   await writeFileDurably(paths.importSource, JSON.stringify(record), 0o600);
 }
 
-/** Drops the recorded slots, if any. If that fails, the record stays, and `warn` gets the SQL that drops them. */
-export async function releaseImportSlots(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
+/**
+ * Drops the recorded slots, if any, and the publications in `databases`. If that fails, or the source is known to be
+ * gone, the record stays, and `warn` gets the SQL that drops the slots.
+ */
+export async function releaseImportSlots(
+  paths: ClusterPaths,
+  warn: (message: string) => void,
+  {
+    isSourceGone,
+    databases,
+  }: { readonly isSourceGone?: boolean | undefined; readonly databases?: readonly string[] } = {},
+): Promise<void> {
   const record = await readRecord(paths);
   if (record === null) return;
-  await dropImportSlots(record.source, record.pattern).then(
+  const dropped = isSourceGone
+    ? Promise.reject(new Error('the old server does not answer'))
+    : dropImportSlots(record.source, record.pattern, databases);
+  await dropped.then(
     () => rm(paths.importSource, { force: true }),
     (error: Error) =>
       warn(
@@ -55,18 +75,43 @@ export async function releaseImportSlots(paths: ClusterPaths, warn: (message: st
   );
 }
 
-/** Returns the directory of the member that holds a following copy which can continue, or null. */
+/** Returns the directory of the member that holds a copy which can continue, or null. */
 export async function findResumableCopy(paths: ClusterPaths): Promise<string | null> {
+  const record = await readImportRecord(paths);
+  return record === null ? await findFollowingStandby(paths) : memberDirectory(paths, record.member);
+}
+
+async function findFollowingStandby(paths: ClusterPaths): Promise<string | null> {
   for (const id of (await isAccessible(paths.members)) ? await readdir(paths.members) : [])
     if ((await readResumableSystemId(memberPaths(memberDirectory(paths, id)))) !== null)
       return memberDirectory(paths, id);
   return null;
 }
 
+/** Stops the server that a killed import has left running, which may hold its member's port. */
+export async function stopLeftoverImport(paths: ClusterPaths): Promise<void> {
+  const record = await readImportRecord(paths);
+  if (record?.result !== null) return;
+  const member = memberPaths(memberDirectory(paths, record.member));
+  await stopLeftoverPostmaster(record.plan.logicalCopy ? member.dataDirectory : stagingDirectoryPath(member));
+}
+
 /** Gives up an import that does not run: deletes its following copy, and drops its slots. Touches no member's data. */
 export async function abandonImport(paths: ClusterPaths, warn: (message: string) => void): Promise<void> {
-  const directory = await findResumableCopy(paths);
+  // A damaged record must not keep the operator from giving up.
+  const record = await readImportRecord(paths).catch(() => null);
+  const unfinished = record?.result === null ? record : null;
+  await rm(paths.importRecord, { force: true });
+  const directory = unfinished ? memberDirectory(paths, unfinished.member) : await findFollowingStandby(paths);
   if (directory !== null) await removeMemberDirectory(directory);
   await rm(paths.importAccess, { force: true });
-  await releaseImportSlots(paths, warn);
+  const source = (await readRecord(paths))?.source;
+  if (unfinished && source) {
+    const handover = new SubscriptionHandover(source, unfinished.disabled);
+    await handover.undo();
+    for (const each of handover.disabled)
+      warn(`Warning: the cutover has disabled the subscription ${formatSubscriptionName(each)} on the old server`);
+  }
+  const databases = unfinished?.plan.logicalCopy ? unfinished.knowledge.source.databases.map(({ name }) => name) : [];
+  await releaseImportSlots(paths, warn, { databases });
 }

@@ -47,6 +47,12 @@ interface Probe {
   readonly others: ReadonlyMap<string, InstallationSupport>;
 }
 
+/** What a later process needs if the source no longer answers. */
+export interface SourceKnowledge {
+  readonly source: ServerContents;
+  readonly seenAtMs: Readonly<Record<'databases' | 'settings' | 'values', number>>;
+}
+
 /** Owns what an import knows about its source's contents and settings. */
 export class SourceInspector {
   readonly #options: SourceInspectorOptions;
@@ -57,10 +63,15 @@ export class SourceInspector {
   readonly #seenAtMs = { databases: Date.now(), settings: Date.now(), values: Date.now() };
   #lastProbe: Promise<Probe | null> = Promise.resolve(null);
 
-  constructor(options: SourceInspectorOptions) {
+  constructor(options: SourceInspectorOptions, saved?: SourceKnowledge) {
     this.#options = options;
     this.#endpoint = { ...options.server.endpoint, protocol: 'sql' };
-    this.#source = options.plan.inspection.source;
+    this.#source = saved?.source ?? options.plan.inspection.source;
+    Object.assign(this.#seenAtMs, saved?.seenAtMs);
+  }
+
+  get knowledge(): SourceKnowledge {
+    return { source: this.#source, seenAtMs: this.#seenAtMs };
   }
 
   readonly getInheritedSettings = (): PostgresSettings => selectSettingsOfCopy(this.#source.settings);

@@ -16,6 +16,7 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 import { inspectImportSource, planImport } from './import-checks.ts';
 import { findResumableCopy } from './import-cleanup.ts';
+import { recallImport } from './import-record.ts';
 import { type ImportContext, importExternalServer } from './import-server.ts';
 import { resolveServerUrl } from './server-url.ts';
 
@@ -49,7 +50,8 @@ export async function importIntoMember(
     const locations = { env: { ...process.env, ...password }, cwd: dirname(config.configPath) };
     const endpoint = await resolveServerUrl(url, locations, warn, 'init');
     // The source is asked first, because an earlier attempt may hold the only data that is left.
-    const server = await inspectImportSource(endpoint);
+    const recalled = await recallImport(paths, endpoint, settings.postgres);
+    const server = recalled?.server ?? (await inspectImportSource(endpoint));
     const spec = await prepareSpec();
     if (server.ordinaryRoles.includes(spec.credentials.superuserRole))
       throw new UnderstudyError('server-uncopyable', {
@@ -57,7 +59,8 @@ export async function importIntoMember(
         why: `its ordinary role ${spec.credentials.superuserRole} would become the superuser. Write new files with \`understudy init --superuser ${server.superuserRole}\``,
       });
     const resumesCopy = (await findResumableCopy(paths)) !== null;
-    const plan = await planImport(server, spec, settings.postgres, { ...context, followsSource, resumesCopy });
+    const plan =
+      recalled?.plan ?? (await planImport(server, spec, settings.postgres, { ...context, followsSource, resumesCopy }));
     if (!resumesCopy) await requireDiskSpace(paths.root, 1, server.bytes);
     // A logical copy runs on the member's port.
     const addresses = plan.logicalCopy

@@ -2,15 +2,19 @@
 // progress and what differs in the copy. With `followsSource`, the import keeps replicating from the source after the
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
-import { UnderstudyError } from '@understudy/core/cluster';
+import { basename } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
+import { formatIsoTime, UnderstudyError } from '@understudy/core/cluster';
 import { type CopyDifference, formatNameList, listWriteBarriers, type WriteAccess } from '@understudy/core/import';
-import { monotonicMs, readIfExists, sleep, succeeds } from '@understudy/os';
+import { isAccessible, monotonicMs, readIfExists, sleep, succeeds } from '@understudy/os';
 import { appendFile, rm } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
 import type { CloneProgress, ImportStreamingOptions } from '@understudy/postgres/datadir';
 import {
   formatSubscriptionName,
+  type ImportJournal,
+  type ImportProgress,
   type ImportResult,
   importSlotName,
   listImportSlots,
@@ -33,6 +37,7 @@ import {
 import {
   createImportStatus,
   type ImportStatus,
+  readImportStatus,
   summarizeImport,
   writeImportStatus,
 } from '../cluster-dir/import-status.ts';
@@ -41,6 +46,7 @@ import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts
 import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';
+import { createImportRecordWriter, type ImportRecord, readImportRecord } from './import-record.ts';
 import { CutoverWriters } from './import-writers.ts';
 
 const MAX_PRINTED_DIFFERENCES = 50;
@@ -64,9 +70,9 @@ class ImportReporter {
   #status: ImportStatus;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(source: string, context: ImportContext) {
+  constructor(source: string, context: ImportContext, notes: ImportStatus['notes']) {
     this.#context = context;
-    this.#status = createImportStatus(source);
+    this.#status = { ...createImportStatus(source), notes };
   }
 
   /** Frequent changes of the figures are reported at intervals. */
@@ -97,7 +103,7 @@ class ImportReporter {
   /** Ends the present phase with a message. */
   enter(phase: ImportStatus['phase'], event: Pick<ProgressEvent, 'state' | 'message'>): void {
     this.#emit(event);
-    this.#status = { ...this.#status, phase };
+    this.#status = { ...this.#status, phase, ...(phase === 'switching' && { hasSwitched: true }) };
     writeImportStatus(this.#context.paths, this.#status);
   }
 
@@ -108,7 +114,7 @@ class ImportReporter {
 }
 
 /**
- * Creates the member's data directory by copying the external server. After an error, a physical copy that follows
+ * Creates the member's data directory by copying the external server. After an error, a copy that has followed
  * stays with its slot, and the next call continues it; see `abandonImport`. Throws `server-uncopyable`, or the abort
  * reason if the signal is aborted.
  */
@@ -120,31 +126,49 @@ export async function importExternalServer(
 ): Promise<void> {
   const { endpoint, displayAddress } = server;
   const { logicalCopy, inspection } = plan;
-  const handover = new SubscriptionHandover(endpoint);
   const { paths, followsSource, signal = new AbortController().signal } = context;
-  const isResumable = async (): Promise<boolean> => (await readResumableSystemId(spec.paths)) !== null;
-  if ((await isResumable()) && (logicalCopy !== null || !followsSource))
-    throw new UnderstudyError('server-uncopyable', {
+  const saved = await readImportRecord(paths);
+  const { major } = spec.provider.version;
+  const refuse = (why: string): Error =>
+    new UnderstudyError('server-uncopyable', {
       server: displayAddress,
-      why: `${paths.root} holds a physical copy that follows, and ${logicalCopy?.reason ?? '--follow is missing'}. \`understudy destroy\` deletes that copy`,
+      why: `${paths.root} holds a copy that follows, and ${why}. \`understudy destroy\` deletes that copy`,
     });
-  const reporter = new ImportReporter(displayAddress, context);
+  const hasStandby = async (): Promise<boolean> => (await readResumableSystemId(spec.paths)) !== null;
+  if (logicalCopy !== null && (await hasStandby())) throw refuse(logicalCopy.reason);
+  if (!followsSource && (saved !== null || (await hasStandby()))) throw refuse('--follow is missing');
+  if (saved !== null && saved.major !== major) throw refuse(`it needs PostgreSQL ${saved.major}`);
+  const handover = new SubscriptionHandover(endpoint, saved?.disabled);
+  const writeRecord = createImportRecordWriter(paths);
+  let record = saved;
+  const updateRecord = async (change: Partial<ImportRecord>): Promise<void> => {
+    if (record === null) return;
+    record = { ...record, knowledge: inspector.knowledge, ...change };
+    await writeRecord(record);
+  };
+  const isDecided = (): boolean => record !== null && record.decidedAtMs !== null;
+  const reporter = new ImportReporter(displayAddress, context, (saved && readImportStatus(paths)?.notes) ?? []);
   const onNote = (message: string): void => reporter.note(message);
   const undoHandover = async (): Promise<void> => {
+    if (handover.disabled.length === 0) return;
     await handover.undo();
+    await succeeds(updateRecord({ disabled: handover.disabled }));
     if (handover.disabled.length > 0)
       onNote(
         `These subscriptions were disabled on ${displayAddress} for the cutover, and could not be enabled again: ${formatSubscriptionNames(handover.disabled)}`,
       );
   };
-  const inspector = new SourceInspector({
-    spec,
-    server,
-    plan,
-    probeOtherMembers: context.probeOtherMembers,
-    onNote,
-    signal,
-  });
+  const inspector = new SourceInspector(
+    {
+      spec,
+      server,
+      plan,
+      probeOtherMembers: context.probeOtherMembers,
+      onNote,
+      signal,
+    },
+    saved?.knowledge,
+  );
   /** The copy sees a request only after the checks of `checkRequest`. */
   let accepted: ImportCutoverRequest | 'checking' | null = null;
   /** Belongs to the last request. */
@@ -195,7 +219,7 @@ export async function importExternalServer(
     checkWriters: async () => (await writers?.check()) ?? null,
     beforeCutover: async () => {
       await handover
-        .disable()
+        .disable(disabled => updateRecord({ disabled }))
         .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`));
       await writers?.prepare(handover.disabled.length > 0);
     },
@@ -210,8 +234,8 @@ export async function importExternalServer(
   };
   const onProgress = ({ bytesDone, bytesTotal, elapsedMs = 0 }: CloneProgress): void =>
     reporter.update({ copied: { bytesDone, elapsedMs, bytesTotal: bytesTotal && Math.max(bytesTotal, bytesDone) } });
-  let pattern = `^${importSlotName(spec.paths.dataDirectory)}`;
-  let isCompared = false;
+  let pattern = saved?.pattern ?? `^${importSlotName(spec.paths.dataDirectory)}`;
+  let isCompared = saved !== null;
   const onDifferences = async (differences: readonly CopyDifference[]): Promise<void> => {
     if (differences.length > 0)
       for (const note of await recordDifferences(differences, paths.importDifferences)) onNote(note);
@@ -223,12 +247,25 @@ export async function importExternalServer(
     }
     isCompared = true;
   };
-  const copy = (): Promise<ImportResult> => {
+  const copy = (start: Pick<ImportRecord, 'access' | 'subscriptions'>): Promise<ImportResult> => {
     const { getInheritedSettings } = inspector;
+    const save = async (progress: ImportProgress): Promise<void> => {
+      const { endpoint: _, ...recordedServer } = server;
+      const member = basename(spec.paths.memberDirectory);
+      const facts = { member, major, server: recordedServer, tls: endpoint.tls ?? null, plan, pattern, progress };
+      record ??= { ...facts, ...start, knowledge: inspector.knowledge, disabled: [], decidedAtMs: null, result: null };
+      const decides = progress.cutover !== null && !isDecided();
+      await updateRecord({ ...facts, ...(decides && { decidedAtMs: writers?.markerAtMs ?? Date.now() }) });
+      if (decides) reporter.enter('switching', { state: 'done', message: 'the copy has stopped following' });
+    };
+    // The record's plan chooses the same method, which gets its own progress back.
+    const createJournal = <T extends ImportProgress>(): ImportJournal<T> | undefined =>
+      followsSource ? { saved: (saved?.progress ?? null) as T | null, save } : undefined;
     const common = { followOptions: followsSource ? followOptions : null, getInheritedSettings, signal };
     if (!logicalCopy)
       return runPhysicalImport(spec, endpoint, {
         ...common,
+        journal: createJournal(),
         onProgress,
         checkCopy: inspector.isPartlyUnchecked ? inspector.checkPhysicalCopy : null,
       });
@@ -236,6 +273,7 @@ export async function importExternalServer(
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
     return runLogicalImport(spec, endpoint, {
       ...common,
+      journal: createJournal(),
       pgDumpDirectory: logicalCopy.pgDumpDirectory,
       onCopySize,
       onDifferences,
@@ -248,34 +286,51 @@ export async function importExternalServer(
     onNote(
       `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
     );
-  await rm(paths.importDifferences, { force: true });
-  if (followsSource) await recordImportSlots(paths, { source: endpoint, pattern }, onNote);
+  if (saved === null) await rm(paths.importDifferences, { force: true });
+  if (followsSource && !isDecided()) await recordImportSlots(paths, { source: endpoint, pattern }, onNote);
   reporter.update({}, 'begin');
+  if (isDecided()) reporter.enter('switching', { state: 'done', message: 'the interrupted cutover continues' });
   const ended = new AbortController();
   // The waiting command must also see activity during a long fsync.
   const reportPeriodically = async (): Promise<void> => {
     for (; !ended.signal.aborted; await sleep(SLOT_INTERVAL_MS, ended.signal)) {
-      const slots = followsSource ? await listImportSlots(endpoint, pattern).catch(() => null) : null;
+      const slots = followsSource && !isDecided() ? await listImportSlots(endpoint, pattern).catch(() => null) : null;
       if (!ended.signal.aborted) reporter.update(slots ? { slots, slotsAtMs: Date.now() } : {});
       if (slots) await succeeds(inspector.followSettings());
+      const hasNews = !isDeepStrictEqual(record?.knowledge.source, inspector.knowledge.source);
+      if (hasNews && !ended.signal.aborted) await succeeds(updateRecord({}));
     }
   };
   void reportPeriodically();
   try {
-    let subscriptions = await withImportErrors(displayAddress, () => listSubscriptions(endpoint));
+    if (!isDecided()) await undoHandover();
+    let subscriptions =
+      saved?.subscriptions ?? (await withImportErrors(displayAddress, () => listSubscriptions(endpoint)));
     // An import may continue or start again after the operator has stopped the writers.
     const recorded = JSON.parse((await readIfExists(paths.importAccess)) || '{}') as Record<string, WriteAccess>;
     const access =
-      recorded[displayAddress] ?? (await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
+      saved?.access ??
+      recorded[displayAddress] ??
+      (await withImportErrors(displayAddress, () => readWriteAccess(endpoint)));
     await writeFileDurably(paths.importAccess, JSON.stringify({ [displayAddress]: access }), 0o600);
-    const result = await withImportErrors(displayAddress, copy);
+    let result = saved?.result ?? (await withImportErrors(displayAddress, () => copy({ access, subscriptions })));
+    await updateRecord({ result });
+    // The applications may have returned to the source while the import did not run.
+    if (saved?.decidedAtMs)
+      result = {
+        ...result,
+        doubt:
+          result.doubt ??
+          `was not checked for writes after ${formatIsoTime(saved.decidedAtMs)}: the cutover was interrupted then. Shut that server down if it still runs`,
+      };
     // A logical copy has checked last, and its own cleanup commits on the source.
-    if (logicalCopy === null && !result.doubt) await writers?.checkAgain();
-    await releaseImportSlots(paths, onNote);
+    if (logicalCopy === null && !result.doubt && !result.isSourceGone) await writers?.checkAgain();
+    await releaseImportSlots(paths, onNote, { isSourceGone: result.isSourceGone });
+    const isSourceGone = result.isSourceGone || (await isAccessible(paths.importSource));
     // The source's password must not stay in a cluster's directory.
     for (const path of [paths.importSource, paths.importAccess]) await rm(path, { force: true });
     // The source may have been shut down for the cutover.
-    subscriptions = await listSubscriptions(endpoint).catch(() => subscriptions);
+    if (!isSourceGone) subscriptions = await listSubscriptions(endpoint).catch(() => subscriptions);
     const areCopied = logicalCopy === null || inspection.source.isSuperuser;
     for (const note of describeSubscriptions(subscriptions, areCopied, result)) onNote(note);
     for (const note of describeImportResult(displayAddress, result, writers)) onNote(note);
@@ -286,8 +341,8 @@ export async function importExternalServer(
       );
     reporter.enter('finished', { state: 'done', message: 'the import is finished' });
   } catch (error) {
-    await undoHandover();
-    if (!(await isResumable())) await releaseImportSlots(paths, onNote);
+    if (!isDecided()) await undoHandover();
+    if (record === null && !(await hasStandby())) await releaseImportSlots(paths, onNote);
     reporter.update({ lagBytes: null, obstacle: signal.aborted ? null : (error as Error).message });
     reporter.enter('interrupted', { state: 'failed', message: `the import of ${displayAddress} has ended` });
     throw error;
@@ -341,8 +396,8 @@ function describeImportResult(
     uncopiedRelations[0] === undefined
       ? ''
       : `, except for these unlogged tables and sequences, which are EMPTY here: ${formatNameList(uncopiedRelations.map(({ name }) => name))} (${uncopiedRelations[0].reason})`;
+  if (doubt) return [`${displayAddress} is copied${exception}. The last writes may be missing, because it ${doubt}`];
   if (writers === null)
     return [`${displayAddress} is copied${exception}. What is written there from now on is not in this cluster`];
-  if (doubt) return [`${displayAddress} is copied${exception}. The last writes may be missing, because it ${doubt}`];
   return writers.describeResult(displayAddress, exception);
 }

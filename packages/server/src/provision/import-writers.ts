@@ -26,6 +26,11 @@ export class CutoverWriters {
     this.#watch = this.#begin();
   }
 
+  /** The source's time of the last marker (Unix milliseconds), or null. */
+  get markerAtMs(): number | null {
+    return this.#markerAtMs;
+  }
+
   addMarker({ xid, atMs }: { readonly xid: number; readonly atMs: number }): void {
     this.#markers.push(xid);
     this.#markerAtMs = atMs;

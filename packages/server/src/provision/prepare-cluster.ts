@@ -52,7 +52,8 @@ import {
 import { requireSafeBinaries } from './binary-check.ts';
 import { chooseClusterPorts, claimClusterPorts, withMemberPorts } from './cluster-ports.ts';
 import { planImport } from './import-checks.ts';
-import { abandonImport, findResumableCopy, releaseImportSlots } from './import-cleanup.ts';
+import { abandonImport, findResumableCopy, releaseImportSlots, stopLeftoverImport } from './import-cleanup.ts';
+import { recallImport } from './import-record.ts';
 import { createInitialDatabase, listInitFiles, wantsInitialDatabase } from './initial-database.ts';
 import {
   type DataOrigin,
@@ -116,13 +117,18 @@ export async function prepareNewOrExistingCluster(
   if (origin === null && !existsSync(paths.state)) requireNoUnfinishedCopy(paths, loadedSettings.settings);
   const content = await inspectClusterDirectory(paths);
   const isNew = content.kind === 'new';
-  const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
+  const recalled =
+    origin?.kind === 'server' ? await recallImport(paths, origin.endpoint, loadedSettings.settings.postgres) : null;
+  const inspectedOrigin =
+    origin?.kind === 'server' && recalled !== null
+      ? { ...origin, server: recalled.server, importPlan: recalled.plan }
+      : origin && (await resolveDataOrigin(origin));
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
   const baseSettings = isNew ? loadedSettings.settings : withRecordedBinaries(loadedSettings, content.marker);
-  const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
+  const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : (recalled ?? server)?.major;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
   const resumesCopy = server !== null && (await findResumableCopy(paths)) !== null;
-  let resolvedOrigin = inspectedOrigin;
+  let resolvedOrigin: ResolvedDataOrigin | null = inspectedOrigin;
   let omittedSettings = isNew ? [] : (content.marker.omittedSettings ?? []);
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress, async candidate => {
     // A fork reads the same understudy.yaml as its original.
@@ -130,7 +136,7 @@ export async function prepareNewOrExistingCluster(
       omittedSettings = await findUnsupportedSettings(candidate, effectiveSettings.postgres);
     const { settings } = withoutUnsupportedSettings(loadedSettings, omittedSettings);
     await requireValidPostgresSettings(candidate, settings, loadedSettings.configPath);
-    if (inspectedOrigin?.kind !== 'server') return;
+    if (inspectedOrigin?.kind !== 'server' || recalled !== null) return;
     const importOptions = { ...options, followsSource: inspectedOrigin.followsSource, resumesCopy };
     const importPlan = await planImport(inspectedOrigin.server, candidate, effectiveSettings.postgres, importOptions);
     resolvedOrigin = { ...inspectedOrigin, importPlan };
@@ -238,11 +244,13 @@ async function createOrResumeCluster(
   const warn = (message: string): void => progress({ kind: 'step', step: 'follow', state: 'done', message });
   const resumesCopy = origin?.kind === 'server' && (await findResumableCopy(paths)) !== null;
   if (isNewCluster && !hasRun && existsSync(paths.copyMarker) && !resumesCopy) {
+    rmSync(paths.importRecord, { force: true });
     await removeMemberDirectories(paths);
     await releaseImportSlots(paths, warn);
   }
-  if (isNewCluster && (hasRun || (await hasMemberDataDirectory(paths))))
+  if (isNewCluster && (hasRun || (!resumesCopy && (await hasMemberDataDirectory(paths)))))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
+  if (resumesCopy) await stopLeftoverImport(paths);
   const existing = isNewCluster
     ? null
     : { store: await EmbeddedStore.open(paths.state), secrets: await readSecrets(paths.secrets) };
@@ -271,7 +279,7 @@ async function createOrResumeCluster(
   await ensureTraversableDirectory(paths.members);
   if (existing) {
     // The previous start may have been killed right after it had stored the state.
-    rmSync(paths.copyMarker, { force: true });
+    for (const path of [paths.importRecord, paths.copyMarker]) rmSync(path, { force: true });
     await applySettingsToState(existing.store, loadedSettings, paths.root, ports);
     return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
@@ -279,7 +287,10 @@ async function createOrResumeCluster(
     ? generatePasswordsWithLogin(settings)
     : (await readStandbySourceAndSecrets(settings)).secrets;
   const superuserRole = (origin?.kind === 'server' ? origin.server : origin)?.superuserRole;
-  const secrets = await createSecrets(paths.secrets, superuserRole, passwords);
+  // A copy that continues may already have the passwords.
+  const secrets = resumesCopy
+    ? await readSecrets(paths.secrets)
+    : await createSecrets(paths.secrets, superuserRole, passwords);
   const members = ports.members.map((port, i) => createMemberSpec(`n${i + 1}`, settings.host, port));
   const state = {
     ...createInitialState(settings.cluster, members, durabilityFromSettings(settings)),
@@ -339,7 +350,7 @@ async function createOrResumeCluster(
           loadedSettings,
         ),
   );
-  rmSync(paths.copyMarker, { force: true });
+  for (const path of [paths.importRecord, paths.copyMarker]) rmSync(path, { force: true });
   return { store, secrets, ports, isNewCluster, recoveryOutcome };
 }
 

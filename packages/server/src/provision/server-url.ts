@@ -2,6 +2,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, listAddresses, parseConnectionUrl, withEnvironmentDefaults } from '@understudy/core/routing';
+import { succeeds } from '@understudy/os';
 import type { Endpoint } from '@understudy/postgres/client';
 import {
   connectAsRouterRole,
@@ -14,6 +15,11 @@ import {
 
 const PROBE_TIMEOUT_MS = 5_000;
 
+export interface SourceEndpoint extends Endpoint {
+  /** True if `sslmode` leaves the choice of TLS to the server, and no login has shown that choice. */
+  readonly isTlsGuessed?: boolean;
+}
+
 /**
  * Resolves a single-host URL such as `postgresql://user@host:port/database?sslmode=require`, with libpq's variables,
  * password file and certificates. Only the role and the database have another default, `postgres`. Where `sslmode`
@@ -24,7 +30,7 @@ export async function resolveServerUrl(
   { env, cwd }: { readonly env: Readonly<Record<string, string | undefined>>; readonly cwd: string },
   warn: (message: string) => void,
   command = 'up',
-): Promise<Endpoint> {
+): Promise<SourceEndpoint> {
   try {
     const parameters = withEnvironmentDefaults(parseConnectionUrl(url), env);
     const [address, other] = listAddresses(parameters) as [Address, ...Address[]];
@@ -41,9 +47,10 @@ export async function resolveServerUrl(
       parameters.password ??
       (await readPasswordFile(parameters, { ...address, database, user }, locations, warn)) ??
       '';
-    const mode = await chooseMode(address, { user, password, database }, tls);
+    const { mode, isGuess } = await chooseMode(address, { user, password, database }, tls);
     const { ca: rootCert = null, cert = null, key = null } = paths;
-    return { ...address, user, password, database, tls: mode === 'disable' ? null : { mode, rootCert, cert, key } };
+    const endpoint = { ...address, user, password, database, ...(isGuess && { isTlsGuessed: true }) };
+    return { ...endpoint, tls: mode === 'disable' ? null : { mode, rootCert, cert, key } };
   } catch (error) {
     if (!(error instanceof TypeError)) throw error;
     throw new UnderstudyError('bad-option', { option: '--from', why: error.message, command });
@@ -55,14 +62,15 @@ async function chooseMode(
   address: Address,
   router: RouterOptions['router'],
   tls: LibpqTls,
-): Promise<Exclude<LibpqTls['mode'], 'allow' | 'prefer'>> {
-  if (address.host.startsWith('/')) return 'disable';
-  if (tls.mode !== 'allow' && tls.mode !== 'prefer') return tls.mode;
+): Promise<{ readonly mode: Exclude<LibpqTls['mode'], 'allow' | 'prefer'>; readonly isGuess?: boolean }> {
+  if (address.host.startsWith('/')) return { mode: 'disable' };
+  if (tls.mode !== 'allow' && tls.mode !== 'prefer') return { mode: tls.mode };
   let mode: 'require' | 'disable' = 'require';
-  await tryBothTransports(tls.mode, async usesTls => {
+  const login = tryBothTransports(tls.mode, async usesTls => {
     mode = usesTls ? 'require' : 'disable';
     const serverTls = { byAddress: {}, otherwise: { ...tls, mode } };
     (await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs: PROBE_TIMEOUT_MS })).end();
-  }).catch(() => undefined);
-  return mode;
+  });
+  const isGuess = !(await succeeds(login));
+  return { mode, isGuess };
 }

@@ -24,7 +24,7 @@ import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries 
 import { requireSafeBinaries } from '../provision/binary-check.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
-import { abandonImport } from '../provision/import-cleanup.ts';
+import { abandonImport, stopLeftoverImport } from '../provision/import-cleanup.ts';
 import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
@@ -76,6 +76,7 @@ export async function runMemberService(
     const listenHost = await resolveListenAddress(config.settings.host);
     const sourcePassword = await readStandbySourcePassword(config.settings);
     const agent = buildAgentOptions(config, { paths, secrets, sourcePassword, provider, listenHost });
+    await stopLeftoverImport(paths);
     await requireFreePortIfNoData(paths, config);
     const store = await connectToStore(
       config,

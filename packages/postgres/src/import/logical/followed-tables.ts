@@ -36,18 +36,42 @@ export interface FollowedTablesOptions {
   readonly onNote: (note: string) => void;
 }
 
+/** What a later process needs to continue. */
+export interface FollowedTablesState {
+  readonly followed: Map<string, FollowedTable>;
+  readonly deferred: string[];
+  readonly unverified: Set<string>;
+  readonly withPlaceholders: Set<string>;
+  readonly dropStatements: string[];
+}
+
 /** The names of tables are qualified and quoted. The methods throw the errors of withConnection. */
 export class FollowedTables {
   readonly #options: FollowedTablesOptions;
-  readonly #followed = new Map<string, FollowedTable>();
-  readonly #deferred: string[] = [];
+  readonly #followed: Map<string, FollowedTable>;
+  readonly #deferred: string[];
+  readonly #withPlaceholders: Set<string>;
+  readonly #dropStatements: string[];
   /** The followed tables whose rows have not been seen to be equal since the source last restarted. */
-  #unverified = new Set<string>();
-  readonly #withPlaceholders = new Set<string>();
-  readonly #dropStatements: string[] = [];
+  #unverified: Set<string>;
 
-  constructor(options: FollowedTablesOptions) {
+  constructor(options: FollowedTablesOptions, saved?: FollowedTablesState) {
     this.#options = options;
+    this.#followed = new Map(saved?.followed);
+    this.#deferred = [...(saved?.deferred ?? [])];
+    this.#unverified = new Set(saved?.unverified);
+    this.#withPlaceholders = new Set(saved?.withPlaceholders);
+    this.#dropStatements = [...(saved?.dropStatements ?? [])];
+  }
+
+  get state(): FollowedTablesState {
+    return {
+      followed: this.#followed,
+      deferred: this.#deferred,
+      unverified: this.#unverified,
+      withPlaceholders: this.#withPlaceholders,
+      dropStatements: this.#dropStatements,
+    };
   }
 
   get followed(): ReadonlyMap<string, { readonly oid: string }> {
@@ -148,7 +172,7 @@ export class FollowedTables {
     const name = `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(relation)}`;
     if (problem === 'does not exist') {
       await runStatements(target, [DISABLE_TRIGGERS_SQL, `CREATE TABLE ${name} ()`]);
-      this.#dropStatements.unshift(`DROP TABLE ${name}`);
+      this.#dropStatements.unshift(`DROP TABLE IF EXISTS ${name}`);
     } else if (problem.startsWith('is missing replicated column')) {
       const oid = `${pg.escapeLiteral(name)}::regclass`;
       const rootSql = `SELECT coalesce(pg_partition_root(${oid}), ${oid}) AS root`;
@@ -159,7 +183,7 @@ export class FollowedTables {
         this.#withPlaceholders.add(heir);
       for (const [column] of problem.matchAll(/"[^"]+"/g)) {
         await runStatements(target, [DISABLE_TRIGGERS_SQL, `ALTER TABLE ${root} ADD ${column} text`]);
-        this.#dropStatements.unshift(`ALTER TABLE ${root} DROP ${column}`);
+        this.#dropStatements.unshift(`ALTER TABLE IF EXISTS ${root} DROP IF EXISTS ${column}`);
       }
     } else if (this.#followed.has(name) && /^(22|23|55000)/.test(error))
       this.#defer([name], 'had a change that the copy cannot apply');

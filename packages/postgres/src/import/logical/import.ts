@@ -11,7 +11,7 @@ import {
   listDefinitionChanges,
   parseRolesDump,
 } from '@understudy/core/import';
-import { pollUntil, syncTree, writeFileAtomically } from '@understudy/os';
+import { pollUntil, succeeds, syncTree, writeFileAtomically } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../../config/passfile.ts';
@@ -19,10 +19,13 @@ import { CONFIG_INCLUDE_LINES, writeInheritedSettingsFile } from '../../config/s
 import type { ServerSpec } from '../../config/spec.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
+import { readControlFile } from '../../formats/control-file.ts';
 import { supportsLz4 } from '../../inspection/installation-support.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { IS_UNREADABLE_SQL } from '../copy-relations.ts';
-import { withLocalServer } from '../local-server.ts';
+import type { ImportJournal } from '../journal.ts';
+import { stopLeftoverPostmaster, withLocalServer } from '../local-server.ts';
+import { dropLeftoverLogins } from '../owner-rights.ts';
 import type { ImportResult } from '../result.ts';
 import { importSlotName } from '../source-slots.ts';
 import {
@@ -32,20 +35,44 @@ import {
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
 import { dumpSettingsOfAllRoles } from '../undumped-state.ts';
+import { copyUnloggedData, type LiftedRights } from '../unlogged-data.ts';
 import { readWriteAccess } from '../write-access.ts';
 import { DATABASE_SETTINGS_SQL, queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { CopyComparison } from './copy-comparison.ts';
 import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
 import { disableEventTriggersInDump, type EventTriggerStatements } from './event-triggers.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
-import { Obstacle } from './obstacles.ts';
+import { isOutage, Obstacle, withSourceWatchdog } from './obstacles.ts';
 import { canReadRolePasswords, copyPasswords, dumpRoles } from './roles.ts';
-import { DatabaseSubscription } from './subscription.ts';
-import { LOG_SETTINGS, SyncMonitor } from './sync-monitor.ts';
+import { DatabaseSubscription, type SubscriptionState } from './subscription.ts';
+import { LOG_SETTINGS, SyncMonitor, type SyncMonitorState } from './sync-monitor.ts';
 
 const PROGRESS_INTERVAL_MS = 2000;
 
+const LOCK_TIMEOUT_MS = 10_000;
+
+/** The source's final state. The subscriptions' progress was read `before` and `after` the copy of the last data. */
+interface LogicalCutover {
+  readonly before: readonly SubscriptionProgress[];
+  readonly after: readonly SubscriptionProgress[];
+}
+
+/** Saved from the end of the initial sync on. The maps have an entry for each database. */
+export interface LogicalImportProgress {
+  readonly cutover: LogicalCutover | null;
+  readonly settings: readonly string[];
+  readonly definitions: Definitions;
+  readonly eventTriggers: ReadonlyMap<string, EventTriggerStatements>;
+  readonly subscriptions: ReadonlyMap<string, SubscriptionState>;
+  readonly monitor: SyncMonitorState;
+  /** True if the target has crashed after the cutover had copied the unlogged tables. */
+  readonly hasLostUnloggedData?: boolean;
+  readonly lifted?: LiftedRights;
+}
+
 interface LogicalImportOptions {
+  /** Only for a copy that follows. Without it, an interrupted import cannot continue. */
+  readonly journal?: ImportJournal<LogicalImportProgress> | undefined;
   /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
   readonly pgDumpDirectory: string;
   /**
@@ -74,12 +101,14 @@ interface ImportContext extends LogicalImportOptions {
   readonly databases: readonly string[];
   readonly programs: DumpProgramRunner;
   readonly comparison: CopyComparison;
+  /** The target's settings during the import. */
+  readonly settings: readonly string[];
 }
 
 /**
  * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until
  * the cutover. Once replication has begun, a fault of the source is an obstacle and no error. On error, the member's
- * directory is removed.
+ * directory is removed, unless the journal has progress. Then the copy and its slots stay, and the next call continues.
  *
  * @throws PostgresError, or the signal's reason if aborted.
  */
@@ -90,32 +119,59 @@ export async function runLogicalImport(
 ): Promise<ImportResult> {
   const { account, paths, provider } = spec;
   const { signal } = options;
-  const databases = await queryColumn(source, USER_DATABASES_SQL);
-  const settings = bulkLoadSettings(
-    databases.length + (await listSubscriptions(source)).length,
-    provider.version.major,
-  );
+  let saved = options.journal?.saved ?? null;
+  const save = async (progress: LogicalImportProgress): Promise<void> => {
+    saved = progress;
+    await options.journal?.save(progress);
+  };
+  const databases = saved ? [...saved.subscriptions.keys()] : await queryColumn(source, USER_DATABASES_SQL);
+  const settings = saved?.settings ?? [
+    ...bulkLoadSettings(databases.length + (await listSubscriptions(source)).length, provider.version.major),
+    ...(options.journal ? DURABLE_SETTINGS : []),
+  ];
   try {
-    await initializeDataDirectory({ ...spec, signal });
-    // initdb chooses a time zone and more for this machine, but the source may have the built-in defaults.
-    await writeFileAtomically(account, join(paths.dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
+    if (saved === null) {
+      await initializeDataDirectory({ ...spec, signal });
+      // initdb chooses a time zone and more for this machine, but the source may have the built-in defaults.
+      await writeFileAtomically(account, join(paths.dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
+    } else await stopLeftoverPostmaster(paths.dataDirectory);
+    if (saved?.cutover && (await readControlFile(paths.dataDirectory)).state !== 'shut-down')
+      await save({ ...saved, hasLostUnloggedData: true });
+    // Archive recovery empties the unlogged tables, which an interrupted attempt may have filled in part.
+    if (saved?.hasLostUnloggedData)
+      await writeFileAtomically(account, join(paths.dataDirectory, 'recovery.signal'), '');
+    const journal = options.journal && { saved, save };
     await writeInheritedSettingsFile(account, paths.dataDirectory, options.getInheritedSettings());
     const result = await withLocalServer(spec, settings, signal, async (endpoint, workSignal) => {
       // The import replaces the database `postgres`, so it must not be connected to it.
       const target = { ...endpoint, database: AGENT_DATABASE };
       const programs = new DumpProgramRunner(options.pgDumpDirectory, workSignal);
       const comparison = new CopyComparison(source, target, workSignal);
-      const context = { ...options, spec, source, target, databases, programs, comparison, signal: workSignal };
+      const context = {
+        ...options,
+        journal,
+        settings,
+        spec,
+        source,
+        target,
+        databases,
+        programs,
+        comparison,
+        signal: workSignal,
+      };
       return { ...(await importDatabases(context)), writeAccess: await readWriteAccess(target) };
     });
     await writeInheritedSettingsFile(account, paths.dataDirectory, options.getInheritedSettings());
     await syncTree(paths.dataDirectory);
     return result;
   } catch (error) {
-    await removeMemberDirectory(paths.memberDirectory);
+    if (saved === null) await removeMemberDirectory(paths.memberDirectory);
     throw signal.aborted ? signal.reason : error;
   }
 }
+
+/** The settings of a copy that continues after a crash. A checkpoint precedes each step that relies on a commit. */
+const DURABLE_SETTINGS = ['fsync=on', 'synchronous_commit=off', 'restore_command=false', 'hot_standby=off'];
 
 /**
  * Returns the server's settings during the import. The limits allow one worker and one replication origin for each
@@ -137,6 +193,7 @@ function bulkLoadSettings(subscriptionCount: number, major: number): readonly st
 
 async function importDatabases(context: ImportContext): Promise<Omit<ImportResult, 'writeAccess'>> {
   const { source, target, databases, programs, followOptions, comparison, onNote, signal } = context;
+  if (followOptions !== null && context.journal?.saved) return await replicateDatabases(context, followOptions, '');
   const { superuserRole } = context.spec.credentials;
   const rolesScript = await dumpRoles(programs, source, superuserRole);
   await programs.runScript(target, rolesScript);
@@ -248,50 +305,112 @@ async function populateAndAnalyzeDatabase(
   }
 }
 
+/** `rolesScript` is not used if the journal has progress. */
 async function replicateDatabases(
   context: ImportContext,
   followOptions: ImportStreamingOptions,
   rolesScript: string,
 ): Promise<Omit<ImportResult, 'writeAccess'>> {
-  const { spec, source, target, databases, programs, comparison, onNote, signal } = context;
+  const { spec, source, target, databases, programs, comparison, journal, settings, onNote, signal } = context;
   const { account, paths } = spec;
+  const saved = journal?.saved ?? null;
   const subscriptions = new Map<string, DatabaseSubscription>();
-  const eventTriggers = new Map<string, EventTriggerStatements>();
+  const eventTriggers = new Map(saved?.eventTriggers);
   const setEventTriggers = async (state: keyof EventTriggerStatements): Promise<void> => {
     for (const [database, statements] of eventTriggers) await runStatements({ ...target, database }, statements[state]);
   };
-  const listServerChanges = await recordServerDefinitions(context, rolesScript);
+  const { definitions, listServerChanges } = await recordServerDefinitions(context, rolesScript);
+  let progress = saved;
+  /** The first call with a monitor's state makes the copy resumable. Earlier calls do nothing. */
+  const save = async (change: Partial<LogicalImportProgress> = {}): Promise<void> => {
+    const monitor = change.monitor ?? progress?.monitor;
+    if (journal === undefined || monitor === undefined) return;
+    const states = new Map([...subscriptions.values()].map(each => [each.database, each.state]));
+    progress = {
+      cutover: null,
+      settings,
+      definitions,
+      eventTriggers,
+      ...progress,
+      ...change,
+      monitor,
+      subscriptions: states,
+    };
+    await journal.save(progress);
+  };
+  let isSourceGone = false;
+  const cleanUp = async (): Promise<void> => {
+    for (const [name, subscription] of subscriptions)
+      await (isSourceGone ? Promise.reject(new Error('it does not answer')) : subscription.cleanUp()).catch(
+        (error: Error) => {
+          isSourceGone ||= isOutage(error);
+          onNote(
+            `Drop the replication slot and the publication ${name} on the old server, and inactive slots named pg_…_sync_…, or they fill its disk. That failed here: ${error.message}`,
+          );
+        },
+      );
+  };
   await writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of databases) {
       const name = importSlotName(paths.dataDirectory, database);
-      const subscription = new DatabaseSubscription({
-        source: { ...source, database },
-        target: { ...target, database },
-        name,
-        passfile: passfilePath(paths.passfileDirectory, 'source'),
-        programs,
-        targetMajor: spec.provider.version.major,
-        onNote,
-        signal,
-      });
+      const subscription = new DatabaseSubscription(
+        {
+          source: { ...source, database },
+          target: { ...target, database },
+          name,
+          passfile: passfilePath(paths.passfileDirectory, 'source'),
+          programs,
+          targetMajor: spec.provider.version.major,
+          onNote,
+          save,
+          signal,
+        },
+        saved?.subscriptions.get(database),
+      );
       subscriptions.set(name, subscription);
-      await subscription.prepare(async () => void eventTriggers.set(database, await copySchema(context, database)));
+      if (saved === null)
+        await subscription.prepare(async () => {
+          const { enable, disable } = await copySchema(context, database);
+          eventTriggers.set(database, { enable, disable });
+        });
     }
-    // It is unknown whether the target has such a change, so undoing it might not help.
-    const [change] = await listServerChanges(signal);
-    if (change) throw new PostgresError('clone-failed', `the server changed as the copy began: ${change}. Start again`);
-    // The subscriptions change rights and constraints until the cutover, so the comparison comes first.
-    const compareSchemas = await comparison.readSource(databases, 'schema', signal);
-    await setEventTriggers('enable');
-    await context.onDifferences(await compareSchemas());
-    await setEventTriggers('disable');
-    const { compare, before, after } = await followSource(
-      context,
-      followOptions,
-      [...subscriptions.values()],
-      listServerChanges,
-    );
+    if (saved !== null) await dropLeftoverLogins(target);
+    else {
+      // It is unknown whether the target has such a change, so undoing it might not help.
+      const [change] = await listServerChanges(signal);
+      if (change)
+        throw new PostgresError('clone-failed', `the server changed as the copy began: ${change}. Start again`);
+      // The subscriptions change rights and constraints until the cutover, so the comparison comes first.
+      const compareSchemas = await comparison.readSource(databases, 'schema', signal);
+      await setEventTriggers('enable');
+      await context.onDifferences(await compareSchemas());
+      await setEventTriggers('disable');
+    }
+    const readSourceAgain = () =>
+      withSourceWatchdog(source, LOCK_TIMEOUT_MS, signal, stepSignal =>
+        comparison.readSource(databases, 'schema-and-data', stepSignal),
+      ).catch((error: Error) => {
+        signal.throwIfAborted();
+        isSourceGone = isOutage(error);
+        onNote(`Warning: the roles, rights and objects could not be compared once more (${error.message})`);
+        return null;
+      });
+    const { compare, ...cutover } = saved?.cutover
+      ? { ...saved.cutover, compare: await readSourceAgain() }
+      : await followSource(context, followOptions, [...subscriptions.values()], listServerChanges, save);
+    const { before, after } = cutover;
+    await runStatements(target, ['CHECKPOINT'], signal);
+    await save({ cutover });
+    const unlogged = saved?.hasLostUnloggedData
+      ? await copyUnloggedData(source, target, {
+          isSourceGone,
+          lifted: saved.lifted ?? null,
+          saveLifted: lifted => save({ lifted }),
+          signal,
+        })
+      : null;
+    isSourceGone ||= unlogged?.isSourceGone ?? false;
     for (const subscription of subscriptions.values()) await subscription.finish();
     const detachedSubscriptions: string[] = [];
     for (const [i, database] of databases.entries())
@@ -299,22 +418,22 @@ async function replicateDatabases(
         ...(await restoreSubscriptionProgress({ ...target, database }, before[i]!, after[i]!)),
       );
     await setEventTriggers('enable');
-    await context.onDifferences(await compare());
-    return { uncopiedRelations: [], detachedSubscriptions };
+    if (compare !== null) await context.onDifferences(await compare());
+    await cleanUp();
+    return {
+      uncopiedRelations: unlogged?.uncopiedRelations ?? [],
+      detachedSubscriptions,
+      isSourceGone,
+    };
+  } catch (error) {
+    if (progress === null) await cleanUp();
+    throw error;
   } finally {
-    for (const [name, subscription] of subscriptions)
-      await subscription
-        .cleanUp()
-        .catch((error: Error) =>
-          onNote(
-            `Drop the replication slot and the publication ${name} on the old server, and inactive slots named pg_…_sync_…, or they fill its disk. That failed here: ${error.message}`,
-          ),
-        );
     await removePassfiles(paths.passfileDirectory);
   }
 }
 
-/** Returns a function that lists the later changes to the source's roles, its databases and their settings. */
+/** Returns the source's roles, its databases and their settings, and a function that lists their later changes. */
 async function recordServerDefinitions(context: ImportContext, rolesScript: string) {
   const { spec, source, programs } = context;
   const read = async (roles: string, databases: readonly string[], signal: AbortSignal): Promise<Definitions> => {
@@ -324,12 +443,13 @@ async function recordServerDefinitions(context: ImportContext, rolesScript: stri
       definitions.set(name, [value]);
     return definitions;
   };
-  const before = await read(rolesScript, context.databases, context.signal);
-  return async (signal: AbortSignal): Promise<readonly string[]> => {
+  const before = context.journal?.saved?.definitions ?? (await read(rolesScript, context.databases, context.signal));
+  const listServerChanges = async (signal: AbortSignal): Promise<readonly string[]> => {
     const roles = await dumpRoles(programs.withSignal(signal), source, spec.credentials.superuserRole);
     const databases = await queryColumn(source, USER_DATABASES_SQL, signal);
     return listDefinitionChanges(before, await read(roles, databases, signal));
   };
+  return { definitions: before, listServerChanges };
 }
 
 /** Copies the rows and follows the source until a cutover succeeds. Returns the source's final state. */
@@ -338,21 +458,37 @@ async function followSource(
   followOptions: ImportStreamingOptions,
   subscriptions: readonly DatabaseSubscription[],
   listServerChanges: (signal: AbortSignal) => Promise<readonly string[]>,
+  save: (change: { readonly monitor: SyncMonitorState }) => Promise<void>,
 ) {
   const { spec, source, target, databases, comparison } = context;
-  const monitor = new SyncMonitor({
-    ...followOptions,
-    source,
-    subscriptions,
-    logFile: spec.paths.logFile,
-    signal: context.signal,
-    listServerChanges,
-    onNote: context.onNote,
-  });
-  for (const subscription of subscriptions)
+  const saved = context.journal?.saved;
+  /** Undefined during the initial sync. */
+  let savedObstacle: string | null | undefined;
+  const monitor: SyncMonitor = new SyncMonitor(
+    {
+      ...followOptions,
+      onObstacle: reason => {
+        followOptions.onObstacle(reason);
+        if (savedObstacle === undefined || savedObstacle === reason) return;
+        // A later process may be unable to see what has ruined the copy.
+        savedObstacle = reason;
+        void succeeds(save({ monitor: monitor.state }));
+      },
+      source,
+      subscriptions,
+      logFile: spec.paths.logFile,
+      signal: context.signal,
+      listServerChanges,
+      onNote: context.onNote,
+    },
+    saved?.monitor,
+  );
+  for (const subscription of saved ? [] : subscriptions)
     await populateAndAnalyzeDatabase(context, subscription.database, () => monitor.synchronize(subscription));
   // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
   await runStatements(target, ['CHECKPOINT'], context.signal);
+  await save({ monitor: monitor.state });
+  savedObstacle = null;
   followOptions.onBegin();
   return await monitor.followUntilCutover(async (copyLastData, signal) => {
     const readProgress = async () => {

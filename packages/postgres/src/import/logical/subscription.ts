@@ -17,7 +17,12 @@ import {
   SCHEMA_FINGERPRINT_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
-import { FollowedTables, type FollowedTablesOptions, type RowComparison } from './followed-tables.ts';
+import {
+  FollowedTables,
+  type FollowedTablesOptions,
+  type FollowedTablesState,
+  type RowComparison,
+} from './followed-tables.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { Obstacle, querySource, START_AGAIN } from './obstacles.ts';
 
@@ -28,7 +33,21 @@ export interface SubscriptionOptions extends FollowedTablesOptions {
   readonly programs: DumpProgramRunner;
   /** The target's major version. */
   readonly targetMajor: number;
+  /** Saves `state` durably. Called before a change to the target that a later process must know of. */
+  readonly save: () => Promise<void>;
   readonly signal: AbortSignal;
+}
+
+/** What a later process needs to continue a subscription whose initial sync is complete. */
+export interface SubscriptionState {
+  readonly tables: FollowedTablesState;
+  readonly schema: Definitions;
+  readonly created: { readonly origin: string; readonly publicationVersion: string } | null;
+  readonly targetSystemId: string;
+  readonly restoreRestrictions: readonly string[];
+  readonly droppedConstraints: ReadonlySet<string>;
+  readonly truncatedReferrers: ReadonlySet<string>;
+  readonly populatedViews: readonly string[];
 }
 
 /**
@@ -46,6 +65,8 @@ const PUBLISHER_SETTINGS = [
 ];
 
 const SLOW_SUBSCRIBE_WARNING_MS = 30_000;
+/** The applications may be waiting for the cutover meanwhile. */
+const CLEANUP_TIMEOUT_MS = 30_000;
 
 /** Older versions apply a subscription's changes as the subscription's owner, who is a superuser. */
 export const FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER = 16;
@@ -63,15 +84,41 @@ export class DatabaseSubscription {
   /** The target's replication origin and the version of the publication's catalog row, once both exist. */
   #created: { readonly origin: string; readonly publicationVersion: string } | null = null;
   #targetSystemId = '';
-  #restoreRestrictions: (() => Promise<unknown>) | undefined;
+  /** The statements that restore what was lifted to let the owners load their tables. */
+  #restoreRestrictions: readonly string[] = [];
+  /** The number of deferred tables and placeholders when they were last saved. */
+  #savedTableChanges = 0;
   /** The statement that restores each dropped constraint. */
   readonly #droppedConstraints = new Set<string>();
   readonly #truncatedReferrers = new Set<string>();
   #populatedViews: readonly string[] = [];
 
-  constructor(subscriptionOptions: SubscriptionOptions) {
+  /** With `saved`, the next call is `resume` or `finish`. */
+  constructor(subscriptionOptions: SubscriptionOptions, saved?: SubscriptionState) {
     this.#options = subscriptionOptions;
-    this.#tables = new FollowedTables(subscriptionOptions);
+    this.#tables = new FollowedTables(subscriptionOptions, saved?.tables);
+    if (saved === undefined) return;
+    this.#state = 'stopped';
+    this.#schema = saved.schema;
+    this.#created = saved.created;
+    this.#targetSystemId = saved.targetSystemId;
+    this.#restoreRestrictions = saved.restoreRestrictions;
+    this.#populatedViews = saved.populatedViews;
+    for (const statement of saved.droppedConstraints) this.#droppedConstraints.add(statement);
+    for (const table of saved.truncatedReferrers) this.#truncatedReferrers.add(table);
+  }
+
+  get state(): SubscriptionState {
+    return {
+      tables: this.#tables.state,
+      schema: this.#schema,
+      created: this.#created,
+      targetSystemId: this.#targetSystemId,
+      restoreRestrictions: this.#restoreRestrictions,
+      droppedConstraints: this.#droppedConstraints,
+      truncatedReferrers: this.#truncatedReferrers,
+      populatedViews: this.#populatedViews,
+    };
   }
 
   get database(): string {
@@ -111,7 +158,9 @@ export class DatabaseSubscription {
    */
   async start(signal: AbortSignal): Promise<void> {
     await this.#dropBlockingConstraints();
-    this.#restoreRestrictions ??= await allowOwnersToLoad(this.#options.target, 'true', this.#options.signal);
+    await allowOwnersToLoad(this.#options.target, 'true', this.#options.signal, async restore => {
+      this.#restoreRestrictions = [...this.#restoreRestrictions, ...restore];
+    });
     if (this.#tables.followed.size > 0) await this.#subscribe(signal);
     this.#state = 'running';
   }
@@ -262,12 +311,12 @@ export class DatabaseSubscription {
     );
   }
 
-  /** Completes the database after `copyRemainder`. This cannot be undone, and does not need the source. */
+  /** Completes the database after `copyRemainder`. This cannot be undone, but repeated, and needs no source. */
   async finish(): Promise<void> {
     const { target, signal } = this.#options;
     await this.#dropSubscription();
     await this.#tables.dropPlaceholders();
-    await this.#restoreRestrictions?.();
+    await runStatements(target, this.#restoreRestrictions, signal);
     await runStatements(
       target,
       this.#tables.deferred.map(table => `ANALYZE ${table}`),
@@ -286,11 +335,16 @@ export class DatabaseSubscription {
     // ReplicationSlotNameForTablesync in tablesync.c names the slots of the initial sync.
     const slotsSql = `FROM pg_replication_slots WHERE slot_name ~ '^(${name}|pg_[0-9]+_sync_[0-9]+_${this.#targetSystemId})$' AND database = current_database()`;
     const publications = await querySource(source, `SELECT oid FROM pg_publication WHERE pubname = '${name}'`);
-    await runStatements(source, [
-      `SELECT pg_terminate_backend(active_pid, 10000) ${slotsSql}`,
-      `SELECT pg_drop_replication_slot(slot_name) ${slotsSql}`,
-      ...publications.map(() => `DROP PUBLICATION ${name}`),
-    ]);
+    await runStatements(
+      source,
+      [
+        `SELECT pg_terminate_backend(active_pid, 10000) ${slotsSql}`,
+        `SELECT pg_drop_replication_slot(slot_name) ${slotsSql}`,
+        ...publications.map(() => `DROP PUBLICATION ${name}`),
+      ],
+      undefined,
+      CLEANUP_TIMEOUT_MS,
+    );
   }
 
   /** Alters the subscription if it exists, and then runs the other statements. */
@@ -316,6 +370,9 @@ export class DatabaseSubscription {
 
   /** A new worker skips the changes of a table that is not in pg_subscription_rel. */
   async #unsubscribeDeferredTables(): Promise<void> {
+    const changes = this.#tables.deferred.length + this.#tables.state.dropStatements.length;
+    if (changes > this.#savedTableChanges) await this.#options.save();
+    this.#savedTableChanges = changes;
     if (this.#created === null || this.#tables.deferred.length === 0) return;
     const tables = `ARRAY[${this.#tables.deferred.map(table => pg.escapeLiteral(table)).join()}]::regclass[]`;
     const sql = `DELETE FROM pg_subscription_rel WHERE srsubstate = 'r' AND srrelid = ANY (${tables}) RETURNING 1`;
@@ -329,6 +386,7 @@ export class DatabaseSubscription {
     const tables = [...this.#tables.deferred, ...this.#truncatedReferrers];
     const constraints = await runStatements<'add' | 'drop'>(target, [constraintsThatBlockImportSql(tables)], signal);
     for (const { add } of constraints) this.#droppedConstraints.add(add);
+    if (constraints.length > 0) await this.#options.save();
     await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop)], signal);
   }
 

@@ -44,6 +44,13 @@ interface SyncMonitorOptions extends ImportStreamingOptions {
   readonly signal: AbortSignal;
 }
 
+/** What a later process needs to notice that the source has restarted, or has lost something. */
+export interface SyncMonitorState {
+  readonly lostSlot: string | undefined;
+  readonly flushedLsn: Lsn | 'receded';
+  readonly startedAt: string | undefined;
+}
+
 /** The methods throw only if the signal is aborted. */
 export class SyncMonitor {
   readonly #options: SyncMonitorOptions;
@@ -56,8 +63,14 @@ export class SyncMonitor {
   /** The last start time that the source has reported. */
   #startedAt: string | undefined;
 
-  constructor(options: SyncMonitorOptions) {
+  constructor(options: SyncMonitorOptions, saved?: SyncMonitorState) {
     this.#options = options;
+    if (saved)
+      [this.#lostSlot, this.#flushedLsn, this.#startedAt] = [saved.lostSlot, saved.flushedLsn, saved.startedAt];
+  }
+
+  get state(): SyncMonitorState {
+    return { lostSlot: this.#lostSlot, flushedLsn: this.#flushedLsn, startedAt: this.#startedAt };
   }
 
   /** Creates a subscription, and waits until the initial sync of its tables is complete. */

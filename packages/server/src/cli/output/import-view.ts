@@ -16,6 +16,7 @@ const NEXT_STEPS: Readonly<Record<ImportStatus['phase'], string>> = {
   copying: 'To give up, run `understudy destroy`.',
   following:
     'Check with `understudy cluster finish-import --dry-run`, stop the writers, and run it without that option. To give up, run `understudy destroy`.',
+  switching: 'The cluster starts by itself. `understudy cluster finish-import` waits for that.',
   finished: 'The cluster is starting.',
   interrupted:
     'A running member service tries again by itself. Otherwise start the import as before, or give up with `understudy destroy`.',

@@ -3,7 +3,7 @@
 // writes.
 
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { monotonicMs, sleep } from '@understudy/os';
+import { monotonicMs, pollUntil, sleep } from '@understudy/os';
 import { existsSync } from '@understudy/os/fs';
 import { toErrorResponse } from '../../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../../cluster-dir/import-cutover-file.ts';
@@ -38,8 +38,18 @@ const STATUS_POLL_MS = 250;
  * `not-confirmed`, `supervisor-failed` or `not-healthy-yet`.
  */
 export async function run(context: CommandContext, options: ImportCutoverOptions): Promise<ExitCode> {
-  const cluster = await findLocalCluster(context, options, 'cluster finish-import');
+  const cluster = await waitForRestartedImport(await findLocalCluster(context, options, 'cluster finish-import'));
   const { paths } = cluster;
+  const status = readImportStatus(paths);
+  const isRunning = cluster.supervisorPid !== null && status?.phase !== 'interrupted';
+  // The command that requested this cutover may have ended before it could show the result.
+  if (!options.dryRun && isRunning && status?.hasSwitched) {
+    context.terminal.err('An earlier command has begun the cutover. These are the notes of the import:\n');
+    const started = await waitForAnswer(cluster, false).finally(() => {
+      for (const { message } of readImportStatus(paths)?.notes ?? []) context.terminal.err(`${message}.\n`);
+    });
+    return await reportCluster(started, context, options);
+  }
   if (findUnfinishedImport(cluster)?.phase !== 'following' || !existsSync(paths.importCutoverFile))
     throw explainMissingCopy(cluster);
   const { server } = readImportCutoverFile(paths);
@@ -48,7 +58,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
   const requestedAtMs = Date.now();
   const command = options.acceptDataLoss ? 'force-switch' : options.yes ? 'confirmed-switch' : 'switch';
   requestImportCutover(paths, { command, isDryRun: options.dryRun === true, ignored: options.ignore ?? [] });
-  const started = await waitForAnswer(cluster).finally(() => {
+  const started = await waitForAnswer(cluster, true).finally(() => {
     for (const { atMs, message } of readImportStatus(paths)?.notes ?? [])
       if (atMs >= requestedAtMs) context.terminal.err(`${message}.\n`);
   });
@@ -71,9 +81,29 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
     ];
     return printPlan(context, options, { allowed: refusal === null, member: null, steps, refusal });
   }
+  return await reportCluster(started, context, options);
+}
+
+/** A process that continues an import needs a moment to say how far that has come. */
+async function waitForRestartedImport({ paths }: LocalCluster): Promise<LocalCluster> {
+  const hasReported = (): true | null => {
+    const cluster = inspectLocalCluster(paths.root);
+    if (cluster.supervisorPid === null || !existsSync(paths.importRecord)) return true;
+    const status = readImportStatus(paths);
+    return (status?.pid === cluster.supervisorPid && status.phase !== 'copying') || null;
+  };
+  await pollUntil(hasReported, { intervalMs: POLL_MS, timeoutMs: STALL_TIMEOUT_MS });
+  return inspectLocalCluster(paths.root);
+}
+
+async function reportCluster(
+  started: LocalCluster,
+  context: CommandContext,
+  options: ImportCutoverOptions,
+): Promise<ExitCode> {
   const client = createLocalClient(started);
   await waitUntilReady(client, context);
-  const instructions = await fetchConnectionInstructions(client, started.runtime.token, 'detached');
+  const instructions = await fetchConnectionInstructions(client, started.runtime!.token, 'detached');
   printConnectionInstructions(instructions, context, options.json ?? false);
   return exitCodeForHealth(instructions.status.verdict);
 }
@@ -89,19 +119,20 @@ function explainMissingCopy(cluster: LocalCluster): UnderstudyError {
 }
 
 /**
- * Waits until the cluster has an API, or the import has written the cutover file again. The import limits its own
- * waits, and may copy large tables meanwhile.
+ * Waits until the cluster has an API, or the import has answered a request by writing the cutover file again. The
+ * import limits its own waits, and may copy large tables meanwhile.
  */
-async function waitForAnswer({ paths, supervisorPid }: LocalCluster): Promise<LocalCluster> {
+async function waitForAnswer({ paths, supervisorPid }: LocalCluster, hasRequest: boolean): Promise<LocalCluster> {
   for (let importedAtMs = monotonicMs(); ; await sleep(POLL_MS)) {
     const cluster = inspectLocalCluster(paths.root);
     const status = readImportStatus(paths);
     if (cluster.supervisorPid !== supervisorPid || status?.phase === 'interrupted') {
-      const why = status?.obstacle?.replace(/\.$/, '') ?? 'it ended before the cluster was ready';
+      const why =
+        status?.obstacle?.replace(/\.$/, '') ?? 'it ended before the cluster was ready. Run this command again';
       throw new UnderstudyError('supervisor-failed', { why, log: paths.log });
     }
-    if (cluster.runtime !== null || existsSync(paths.importCutoverFile)) return cluster;
-    if (status?.phase === 'following') importedAtMs = monotonicMs();
+    if (cluster.runtime !== null || (hasRequest && existsSync(paths.importCutoverFile))) return cluster;
+    if (status?.phase === 'following' || status?.phase === 'switching') importedAtMs = monotonicMs();
     if (monotonicMs() - importedAtMs > STALL_TIMEOUT_MS) throw createClusterStalledError(null, STALL_TIMEOUT_MS);
   }
 }
