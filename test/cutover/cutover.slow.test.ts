@@ -11,7 +11,12 @@ describe.runIf(has('postgresql-15', 'psql'))('the cutover of a copy', () => {
     ['is refused after a rotated password and a restart', 18, { reason: expect.stringContaining('login') }],
     ['is refused after a failover to a replica that lags', 60, { reason: expect.stringContaining('diverged') }],
     ['is refused until a forgotten writer has stopped', 14, { kind: 'cutover' }],
-    ['names NOLOGIN although a logical copy has started again since', 351, { kind: 'cutover' }],
+    ['names NOLOGIN although a logical copy was killed since', 351, { kind: 'cutover' }],
+    ['names the last unlogged table if the link breaks during its copy', 8, { kind: 'cutover' }],
+    ['continues after a crash while a physical copy loads unlogged data', 630, { kind: 'cutover' }],
+    ['continues without a source that is switched off after the decision', 162, { kind: 'cutover' }],
+    ['continues after a crash of a logical copy before the decision', 227, { kind: 'cutover' }],
+    ['continues after a crash of a logical copy after the decision', 584, { kind: 'cutover' }],
   ])('%s', async (_, seed, outcome) => {
     expect(await runScenario(generateScenario(seed), UNDERSTUDY_BIN)).toMatchObject(outcome);
   });

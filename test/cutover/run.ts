@@ -2,6 +2,7 @@
 // lasting obstacle, or the cluster has the source's rows and settings, and the application can write.
 
 import assert from 'node:assert/strict';
+import { statSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import pg from 'pg';
@@ -11,6 +12,7 @@ import { Writer } from '../aged/writer.ts';
 import { TestCluster } from '../support/cluster.ts';
 import { expectSuccess, type ProcessResult, run as runProgram } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { scheduleInterruption } from './interruption.ts';
 import { isLockedOut, mayBeLost, mayBeRefused, type Scenario, type SourceEvent, type Stop } from './scenario.ts';
 import { query, Source } from './source.ts';
 
@@ -80,11 +82,13 @@ class Run {
     }
     const settings = await query(this.#appLogin(this.#source.port), SETTINGS_SQL);
     await this.#waitForCopy();
+    await this.#source.sql('shop', 'insert into cache select generate_series(1, 1000)');
     await this.#stopApplication();
+    if (this.#scenario.isSwitchedOff) this.#source.setLink('silent');
     if (hasLateKill) await this.#apply('kill-import');
     if (this.#scenario.hasForgottenWriter) await this.#tryBesideForgottenWriter();
     const dryRun = hasDryRun ? await this.#finishImport('--dry-run') : null;
-    const result = await this.#finishImport();
+    const result = await this.#cutOver();
     const output = result.stderr + result.stdout;
     if (dryRun) assert.equal(dryRun.code, result.code, `the dry run disagrees: ${dryRun.stderr}${output}`);
     if (result.code === EXIT_REFUSED) {
@@ -96,6 +100,7 @@ class Run {
     expectSuccess(result);
     if (stop === 'shutdown') await this.#source.start();
     await this.#checkCluster(output, settings);
+    await this.#checkUnloggedTable(output);
     return { kind: 'cutover' };
   }
 
@@ -116,6 +121,10 @@ class Run {
       'shop',
       'create table ledger (id int primary key, label text)',
       'grant all on ledger to app',
+      'create unlogged table cache (id int)',
+      // The import lifts this while it loads the table.
+      'alter table cache owner to app, force row level security',
+      'grant select on cache to copier',
     );
     this.#writer.start();
     const from = `postgres://copier:first@127.0.0.1:${this.#source.linkPort}/postgres`;
@@ -147,6 +156,8 @@ class Run {
         return await source.reject('copier');
       case 'cut-link':
         return source.setLink('cut');
+      case 'drop-packets':
+        return source.setLink('silent');
       case 'repair':
         await source.sql('postgres', "alter role copier password 'first'");
         await source.reject(null);
@@ -203,9 +214,49 @@ class Run {
       if (this.#scenario.hasDryRun) expectSuccess(await this.#finishImport('--dry-run'));
       const { code, stderr } = await this.#finishImport();
       assert.equal(code, EXIT_REFUSED, `a forgotten writer did not refuse the cutover: ${stderr}`);
-      assert.match(stderr, /the\s+database\s+shop/);
+      // After a restart of its source, a logical copy notices the writer while it compares the rows.
+      assert.match(stderr, /the\s+database\s+shop|still being written to .*shop\.public\.ledger/);
     };
     await Promise.all([write(), request().finally(() => stop.abort())]);
+  }
+
+  /** After an interruption, the same command must finish the work with the same copy. */
+  async #cutOver(): Promise<ProcessResult> {
+    const { interruption } = this.#scenario;
+    if (interruption === undefined) return await this.#finishImport();
+    const { data } = this.#cluster;
+    const identifyCopy = (): unknown =>
+      ['data', 'data.unfinished']
+        .map(name => statSync(join(data, 'members', 'n1', name, 'PG_VERSION'), { throwIfNoEntry: false })?.mtimeMs)
+        .find(Boolean);
+    const copy = identifyCopy();
+    const end = scheduleInterruption(interruption, this.#source, data);
+    let result = await this.#finishImport();
+    const killed = end();
+    if (result.code !== 0) {
+      if (killed !== null)
+        await until('a new supervisor', () => ![null, killed].includes(inspectLocalCluster(data).supervisorPid));
+      const next = await this.#finishImport();
+      result = { ...next, stderr: result.stderr + next.stderr };
+    }
+    assert.equal(identifyCopy(), copy, `the copy has started again: ${result.stderr}`);
+    expectSuccess(result);
+    return result;
+  }
+
+  /** The table may be empty only if the source could not be read, and the cutover must say so. */
+  async #checkUnloggedTable(output: string): Promise<void> {
+    const { stop, isSuperuser, interruption, events } = this.#scenario;
+    const sql = `select array[(select count(*) from public.cache), relforcerowsecurity::int,
+      (select count(*) from pg_roles where rolname ~ '^understudy_load')]::int[] from pg_class where relname = 'cache'`;
+    const isReadable =
+      !isLockedOut(events) &&
+      !['shutdown', 'disallow-connections', ...(isSuperuser ? [] : ['limit-database', 'revoke-connect'])].includes(
+        stop,
+      ) &&
+      ['kill', 'crash', undefined].includes(interruption?.fault);
+    const count = !isReadable && /EMPTY here: (\S*cache|any)/.test(output) ? 0 : 1000;
+    assert.deepEqual(await query(this.#appLogin(this.#cluster.port), sql), [[count, 1, 0]], output);
   }
 
   /** Confirms only what is true: that the source has stayed stopped since a shutdown that the copy could see. */

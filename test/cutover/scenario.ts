@@ -3,7 +3,7 @@
 import { SeededRandom } from '../../packages/core/test/sim/random.ts';
 
 /** Each of these keeps the copy from connecting to the source until the next `repair`. */
-const FAULTS = ['rotate-password', 'reject-in-hba', 'cut-link'] as const;
+const FAULTS = ['rotate-password', 'reject-in-hba', 'cut-link', 'drop-packets'] as const;
 
 /** The events, each with its relative frequency. */
 const WEIGHTS = {
@@ -39,7 +39,17 @@ const STOPS = [
   'shutdown',
 ] as const;
 
-export type SourceEvent = keyof typeof WEIGHTS | 'repair';
+/** The steps of a cutover, in their order. A physical cutover copies the unlogged table after its decision. */
+const STEPS = ['checks', 'marker', 'unlogged', 'decided', 'slot-drop', 'finished', 'stored'] as const;
+/** `crash` kills the import and its PostgreSQL. `switch-off` also silences the source for good. */
+const INTERRUPTIONS = ['kill', 'crash', 'break-link', 'drop-packets', 'switch-off'] as const;
+
+export interface Interruption {
+  readonly step: (typeof STEPS)[number];
+  readonly fault: (typeof INTERRUPTIONS)[number];
+}
+
+export type SourceEvent = keyof typeof WEIGHTS | 'repair' | 'drop-packets';
 export type Stop = (typeof STOPS)[number];
 
 export interface Scenario {
@@ -53,6 +63,9 @@ export interface Scenario {
   readonly hasLateKill: boolean;
   /** Whether a writer that connects for each request goes on until a cutover has been refused because of it. */
   readonly hasForgottenWriter: boolean;
+  /** Whether the source's machine is switched off after the `shutdown`. */
+  readonly isSwitchedOff?: boolean;
+  readonly interruption?: Interruption;
 }
 
 /** Returns true if a fault is still in force after these events. */
@@ -74,6 +87,18 @@ export function mayBeRefused({ method, events, stop }: Scenario): boolean {
 }
 
 export function generateScenario(seed: number): Scenario {
+  const scenario = generateEvents(seed);
+  const random = new SeededRandom(seed, 1);
+  const events = scenario.events.map(event => (event === 'cut-link' && random.chance(0.5) ? 'drop-packets' : event));
+  if (scenario.stop === 'shutdown') return { ...scenario, events, isSwitchedOff: random.chance(0.5) };
+  if (mayBeRefused(scenario) || random.chance(0.2)) return { ...scenario, events };
+  const fault = random.pick(INTERRUPTIONS);
+  // Before the decision, a cutover needs its source.
+  const first = fault === 'switch-off' ? STEPS.indexOf(scenario.method === 'physical' ? 'unlogged' : 'decided') : 0;
+  return { ...scenario, events, interruption: { fault, step: random.pick(STEPS.slice(first)) } };
+}
+
+function generateEvents(seed: number): Scenario {
   const random = new SeededRandom(seed, 0);
   const choices = Object.entries(WEIGHTS).flatMap(([name, weight]) =>
     Array<SourceEvent>(weight).fill(name as SourceEvent),
@@ -111,9 +136,11 @@ export function formatScenario(scenario: Scenario): string {
   const { method, events, stop, hasDryRun, isSuperuser, hasLateKill, hasForgottenWriter } = scenario;
   const end = [
     stop,
+    scenario.isSwitchedOff && 'switch-off',
     hasLateKill && 'kill-import',
     hasForgottenWriter && 'forgotten writer',
     hasDryRun && 'dry run',
+    scenario.interruption && `${scenario.interruption.fault} at ${scenario.interruption.step}`,
   ].filter(Boolean);
   return `${method}${isSuperuser ? '' : ', no superuser'}: ${events.join(', ')}; ${end.join(', ')}`;
 }

@@ -34,7 +34,11 @@ export class Source {
   readonly #account: OsAccount | null;
   readonly #link: Server = createServer(socket => this.#forward(socket));
   readonly #sockets = new Set<Socket>();
-  #isCut = false;
+  /** The ends of the link at the source. */
+  readonly #serverSockets = new Set<Socket>();
+  #linkState: 'cut' | 'silent' | 'up' = 'up';
+  /** Called with what the copy sends, before the source gets it. */
+  onRequest: ((text: string) => void) | null = null;
   #data: string;
 
   private constructor(directory: string, port: number, account: OsAccount | null) {
@@ -94,9 +98,12 @@ export class Source {
     await this.reload();
   }
 
-  setLink(state: 'cut' | 'up'): void {
-    this.#isCut = state === 'cut';
-    if (this.#isCut) for (const socket of this.#sockets) socket.destroy();
+  /** A silent link neither answers nor closes a connection, as if it dropped all packets. */
+  setLink(state: 'cut' | 'silent' | 'up'): void {
+    const wasUp = this.#linkState === 'up';
+    this.#linkState = state;
+    if (state === 'silent') for (const socket of this.#serverSockets) socket.unpipe().destroy();
+    else if (state === 'cut' || !wasUp) for (const socket of this.#sockets) socket.destroy();
   }
 
   /**
@@ -128,14 +135,19 @@ export class Source {
   }
 
   #forward(client: Socket): void {
-    if (this.#isCut) return void client.destroy();
+    if (this.#linkState === 'cut') return void client.destroy();
+    if (this.#linkState === 'silent') return void this.#sockets.add(client.on('error', () => undefined));
     const server = connect(this.port, '127.0.0.1');
+    this.#serverSockets.add(server.on('close', () => this.#serverSockets.delete(server)));
+    client.on('data', chunk => this.onRequest?.(chunk.toString('latin1')));
     for (const [from, to] of [
       [client, server],
       [server, client],
     ] as const) {
       this.#sockets.add(from.setNoDelay());
-      from.on('error', () => to.destroy()).on('close', () => this.#sockets.delete(from));
+      from
+        .on('error', () => this.#linkState === 'silent' || to.destroy())
+        .on('close', () => this.#sockets.delete(from));
       from.pipe(to);
     }
   }
