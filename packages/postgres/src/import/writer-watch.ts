@@ -31,7 +31,7 @@ const MAX_TRANSACTIONS = 10_000;
 
 /** Autovacuum has no user. `backend_type` is null for other roles' processes, except with pg_read_all_stats. */
 const PROCESSES_SQL = `SELECT * FROM pg_stat_activity WHERE datname IN (${USER_DATABASES_SQL}) AND usesysid IS NOT NULL
-  AND backend_type IS DISTINCT FROM 'walsender' AND usename !~ '^understudy_'
+  AND backend_type IS DISTINCT FROM 'walsender' AND usename !~ '^understudy_' AND application_name !~ '^Patroni'
   AND application_name NOT IN ('understudy_copy', '${ADMIN_APPLICATION_NAME}')`;
 
 /** A statement holds its table's lock before its first write gives it a transaction ID. */
@@ -45,14 +45,22 @@ const NOISY_CATALOGS =
 /** DDL and TRUNCATE give a table's row in pg_class another xmin, whereas VACUUM and ANALYZE update it in place. */
 const tablesSql = (includesShared: boolean): string => `SELECT nspname || '.' || relname AS name,
     concat(c.xmin, ' ', pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid)) AS version,
-    c.oid, pg_stat_get_autoanalyze_count(c.oid) + pg_stat_get_analyze_count(c.oid) AS analyses, reltuples > 0 AND NOT relisshared AS has_rows,
+    c.oid, pg_stat_get_autoanalyze_count(c.oid) AS analyses, reltuples > 0 AND NOT relisshared AS has_rows,
     (relisshared AND NOT ${includesShared}) OR (nspname = 'pg_catalog' AND relname ~ '${NOISY_CATALOGS}') AS is_noisy
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't'`;
 
+/**
+ * How often autovacuum has analyzed a table, which commits one transaction if the table has rows. A session's ANALYZE
+ * explains nothing, because its transaction may also write.
+ */
+interface Analyses {
+  readonly count: number;
+  readonly hasRows: boolean;
+}
+
 interface Statistics {
   readonly versions: SourceVersions;
-  /** How often each table with rows was analyzed. ANALYZE commits a transaction for such a table. */
-  readonly analyses: ReadonlyMap<string, string | null | undefined>;
+  readonly analyses: ReadonlyMap<string, Analyses>;
 }
 
 interface Start extends Statistics {
@@ -97,18 +105,23 @@ export class WriterWatch {
 
   /** Lists the tables that were written since the start. Only with `awaitsReports`, the list is complete. */
   async listCommits(markers: readonly number[], awaitsReports: boolean): Promise<readonly SourceWriter[]> {
-    const { xids, at, hasStatistics } = await this.#readCommits(markers);
-    if (xids.length === 0) return [];
+    const { xids: first, at, hasStatistics } = await this.#readCommits(markers);
+    if (first.length === 0) return [];
     const deadlineAtMs = monotonicMs() + IDLE_REPORT_MS + REPORT_INTERVAL_MS;
-    const unexplained = await this.#countOutsideIgnoredTables(xids);
     for (; ; await sleep(POLL_MS)) {
       const busy = await this.#listUnreportedSessions(at);
       const { versions, analyses } = await readStatistics(this.#source);
-      const written = this.#withoutIgnored(listWrittenTables(this.#start.versions, versions));
-      const analyzed = [...analyses].filter(([key, count]) => count !== (this.#start.analyses.get(key) ?? '0'));
-      // If only ANALYZE has committed, an idle session has reported writes from before the start.
-      if (written.length > 0 && (await this.#readCommits(markers)).xids.length <= analyzed.length) return [];
-      if (written.length > 0 || unexplained <= analyzed.length || !awaitsReports) return written;
+      const analyzed = [...analyses].filter(
+        ([key, { count, hasRows }]) => hasRows && count > (this.#start.analyses.get(key)?.count ?? 0),
+      ).length;
+      // These are read after the statistics, so that a later analysis cannot explain an earlier commit.
+      const { xids } = await this.#readCommits(markers);
+      // If only autovacuum has committed, any writes that a session has reported are from before the start.
+      if (xids.length <= analyzed) return [];
+      const changed = listWrittenTables(this.#start.versions, versions);
+      const written = this.#withoutIgnored(changed);
+      if (written.length > 0 || !awaitsReports) return written;
+      if ((await this.#countOutside(changed, xids)) <= analyzed) return [];
       if (!hasStatistics) return [{ kind: 'commit', database: null, name: 'track_counts is off' }];
       if (busy.length === 0 || monotonicMs() > deadlineAtMs) return busy;
     }
@@ -143,27 +156,32 @@ export class WriterWatch {
     return { xids: foreign, at, hasStatistics: counts === 'on' };
   }
 
-  /** Counts the transactions that have left no row in an ignored table. */
-  async #countOutsideIgnoredTables(xids: readonly string[]): Promise<number> {
+  /**
+   * Counts the transactions that have left no row in these ignored tables. Pass only tables whose writes are reported:
+   * the same report shows what else their writer has written.
+   */
+  async #countOutside(tables: readonly SourceWriter[], xids: readonly string[]): Promise<number> {
     const rest = new Set(xids);
-    for (const [database, { tables }] of this.#start.versions)
-      for (const name of tables?.keys() ?? []) {
-        if (!this.#ignored.includes(`${database}.${name}`)) continue;
-        const table = name.split('.').map(pg.escapeIdentifier).join('.');
-        const sql = `SELECT xmin::text FROM ${table} WHERE xmin = ANY ('{${xids.join()}}') GROUP BY 1`;
-        // If the table cannot be read, the statistics decide.
-        for (const { xmin } of await querySource<'xmin'>({ ...this.#source, database }, sql).catch(() => []))
-          rest.delete(xmin);
-      }
+    for (const { database, name } of tables) {
+      if (database === null || name === null || !this.#ignored.includes(`${database}.${name}`)) continue;
+      const table = name.split('.').map(pg.escapeIdentifier).join('.');
+      const sql = `SELECT xmin::text FROM ${table} WHERE xmin = ANY ('{${xids.join()}}') GROUP BY 1`;
+      // If the table cannot be read, the statistics decide.
+      for (const { xmin } of await querySource<'xmin'>({ ...this.#source, database }, sql).catch(() => []))
+        rest.delete(xmin);
+    }
     return rest.size;
   }
 
-  /** Lists the sessions that may have committed between the start and `at` without having reported it yet. */
+  /**
+   * Lists the sessions that may have committed between the start and `at` without having reported it yet.
+   * Without pg_read_all_stats, the times of other roles' sessions are null.
+   */
   #listUnreportedSessions(at: string): Promise<readonly SourceWriter[]> {
     const due = `to_timestamp(${at}) + interval '${REPORT_INTERVAL_MS} ms'`;
     return this.#queryWriters(
       `SELECT 'busy-session' AS kind, datname AS database, pid AS name FROM (${PROCESSES_SQL}) p
-        WHERE CASE WHEN state_change IS NULL THEN now() < ${due}
+        WHERE CASE WHEN state_change IS NULL THEN now() < to_timestamp(${at}) + interval '${IDLE_REPORT_MS} ms'
           WHEN backend_start > to_timestamp(${at}) THEN false
           WHEN xact_start < to_timestamp(${this.#start.at}) THEN false
           WHEN state = 'active' THEN query_start < ${due}
@@ -189,7 +207,7 @@ async function readStatistics(source: Endpoint): Promise<Statistics> {
       WHERE datname IN (${USER_DATABASES_SQL}) ORDER BY datid`,
   );
   const versions = new Map<string, DatabaseVersions>();
-  const analyses = new Map<string, string | null | undefined>();
+  const analyses = new Map<string, Analyses>();
   let includesShared = true;
   for (const { datname: database, version } of databases) {
     const rows: readonly QueryRow<'name' | 'version'>[] | null = await querySource<'name' | 'version'>(
@@ -202,7 +220,7 @@ async function readStatistics(source: Endpoint): Promise<Statistics> {
     });
     includesShared &&= rows === null;
     for (const row of rows ?? [])
-      if (row['has_rows'] === 't') analyses.set(`${row['oid']} ${database}`, row['analyses']);
+      analyses.set(`${row['oid']} ${database}`, { count: Number(row['analyses']), hasRows: row['has_rows'] === 't' });
     const tables = rows?.filter(row => row['is_noisy'] !== 't').map(row => [row.name, row.version] as const);
     versions.set(database, { version, tables: tables ? new Map(tables) : null });
   }
@@ -226,7 +244,7 @@ export async function readSourceOpenness(source: Endpoint): Promise<SourceOpenne
   );
   const processes = await querySource<'type'>(
     source,
-    `SELECT coalesce(backend_type, 'client backend') AS type FROM (${PROCESSES_SQL}) p WHERE application_name <> 'Patroni'`,
+    `SELECT coalesce(backend_type, 'client backend') AS type FROM (${PROCESSES_SQL}) p`,
   );
   const workers = processes.map(({ type }) => type).filter(type => type !== 'client backend');
   return {

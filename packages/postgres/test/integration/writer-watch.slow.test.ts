@@ -32,7 +32,11 @@ describe('the watch for writers during a cutover', () => {
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
-    const operatorSettings = { max_prepared_transactions: '1', autovacuum: 'off' };
+    const operatorSettings = {
+      max_prepared_transactions: '1',
+      autovacuum_naptime: '1',
+      autovacuum_analyze_threshold: '1000000',
+    };
     old = await sandbox.member('old', 30, { operatorSettings });
     await startPrimary(old);
     await sql(old, "CREATE ROLE monitor LOGIN PASSWORD 'pw' IN ROLE pg_monitor; CREATE ROLE plain LOGIN PASSWORD 'pw'");
@@ -56,17 +60,30 @@ describe('the watch for writers during a cutover', () => {
     expect(await watch(act)).toBe('');
   });
 
-  test('does not take an earlier write that is reported late for the commit of ANALYZE', async () => {
-    const session = await openSession();
-    await session.query('TABLE orders');
-    await session.query('INSERT INTO cache VALUES (1)');
-    const act = () => session.query('SELECT pg_stat_force_next_flush()').then(() => inShop('ANALYZE orders'));
+  test('does not take an earlier write that is reported late for the commit of autovacuum', async () => {
+    await inShop('CREATE TABLE stale WITH (autovacuum_analyze_threshold = 1) AS SELECT 1 n');
+    const loader = await openSession();
+    await loader.query('BEGIN; INSERT INTO stale SELECT generate_series(1, 99); COMMIT AND CHAIN');
+    const analyzed = "SELECT 1 FROM pg_stats WHERE tablename = 'stale'";
+    const act = async (): Promise<void> => {
+      await loader.query('SELECT pg_stat_force_next_flush(); COMMIT');
+      await expect.poll(async () => (await loader.query(analyzed)).rowCount, { timeout: 60_000 }).toBe(1);
+    };
     expect(await watch(act)).toBe('');
+    await inShop('ALTER TABLE stale SET (autovacuum_enabled = off)');
+  });
+
+  test('finds a write beside an ignored table in one transaction that is reported late', async () => {
+    const session = await openSession();
+    const act = () =>
+      session.query('TABLE orders').then(() => session.query('UPDATE beat SET n = 0; DELETE FROM stale'));
+    expect(await watch(act, ['shop.public.beat'])).toContain('shop (public.stale)');
   });
 
   test.each([
     ['DELETE FROM orders WHERE n = 1', 'public.orders'],
     ['INSERT INTO cache VALUES (1)', 'public.cache'],
+    ['INSERT INTO orders VALUES (1); ANALYZE orders', 'public.orders'],
     ['TRUNCATE cache', 'public.cache'],
     ['DROP TABLE doomed', 'public.doomed'],
     ['SELECT lo_create(0)', 'pg_catalog.pg_largeobject_metadata'],
@@ -93,10 +110,10 @@ describe('the watch for writers during a cutover', () => {
     expect(await watch(() => session.query("COMMIT PREPARED 'late'"))).toContain('the database shop');
   });
 
-  test('waits for the statistics of a session that stays connected', async () => {
+  test.each(['monitor', 'plain'])('waits as %s for the statistics of a session that stays connected', async user => {
     const session = await openSession();
     const act = () => session.query('TABLE orders').then(() => session.query('UPDATE orders SET n = 0'));
-    expect(await watch(act)).toBe('has committed writes in the database shop (public.orders)');
+    expect(await watch(act, [], user)).toBe('has committed writes in the database shop (public.orders)');
   });
 
   test('names a database that does not admit the role', async () => {

@@ -38,7 +38,8 @@ export class CutoverWriters {
 
   /** Call this before the last marker. `restarts` forgets the commits so far, which the import itself has stopped. */
   async prepare(restarts: boolean): Promise<void> {
-    if (restarts || (await this.#watch) instanceof Error) this.#watch = this.#begin();
+    // A source that was a replica at the request may have been promoted since.
+    if (restarts || !((await this.#watch) instanceof WriterWatch)) this.#watch = this.#begin();
     await this.#watch;
   }
 
