@@ -64,7 +64,7 @@ export interface ImportStreamingOptions {
   readonly answerDryRun?: () => boolean | Promise<boolean>;
   /** Called with each transaction that the copy commits on the source in order to wait for its arrival. */
   readonly onMarker?: (marker: Pick<Marker, 'xid' | 'atMs'>) => void;
-  /** Called last in a cutover, after the marker has arrived. Returns a reason to refuse, or null. Never rejects. */
+  /** Called in a cutover, at least as its last step, after a marker. Returns a reason to refuse, or null. Never rejects. */
   readonly checkWriters?: () => Promise<string | null>;
   /** Called once for each requested cutover, before the position that the copy must reach is read. Never rejects. */
   readonly beforeCutover: () => Promise<void>;

@@ -90,6 +90,7 @@ async function startCopy(schema: string, { follows = true, hasCron = false, isRe
   const differences: CopyDifference[] = [];
   let obstacle: string | null = null;
   let hasBegun = false;
+  const writers = { check: (): string | null => null };
   let request: { readonly isDryRun: boolean; readonly resolve: (answer: string) => void } | null = null;
   const answer = (text: string): true => {
     request?.resolve(text);
@@ -104,6 +105,7 @@ async function startCopy(schema: string, { follows = true, hasCron = false, isRe
     answerDryRun: () => request!.isDryRun && answer('allowed'),
     beforeCutover: async () => undefined,
     onCutoverRefused: async reason => void answer(reason),
+    checkWriters: async () => writers.check(),
   };
   const source = { host: '127.0.0.1', port: link.port, database: 'postgres', password: CREDENTIALS.superuser };
   const result = runLogicalImport(member.spec, source, {
@@ -132,6 +134,7 @@ async function startCopy(schema: string, { follows = true, hasCron = false, isRe
     link,
     notes,
     differences,
+    writers,
     result,
     abort,
     run: async (...statements: string[]) => {
@@ -200,7 +203,7 @@ describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () 
     expect(copy.notes.join()).not.toContain('public.same');
   });
 
-  test('compares a table at the cutover if it was written to during the dry run', async () => {
+  test.each(['stopped', 'ignored'])('settles a busy table at the cutover when its writer is %s', async writer => {
     const copy = await startCopy(tables('quiet', 'busy'));
     await copy.begun();
     await copy.old.server.fence();
@@ -212,10 +215,12 @@ describe.runIf(has('postgresql-15'))('a logical copy', { timeout: 300_000 }, () 
     };
     expect(await copy.dryRun()).toBe('allowed');
     expect(copy.notes).toEqual([expect.stringMatching(/during the cutover .*: postgres.public.busy$/)]);
-    expect(await copy.cutOver()).toMatch(/still being written to/);
-    copy.link.beforeRequest = null;
+    copy.writers.check = () => 'is still in use';
+    expect(await copy.cutOver()).toBe('is still in use');
+    copy.writers.check = () => (copy.link.beforeRequest = null);
+    if (writer === 'stopped') copy.link.beforeRequest = null;
     await copy.expectSameAfterCutover();
-    expect(copy.notes.at(-1)).toContain('are equal');
+    expect(copy.notes.at(-1)).toMatch(writer === 'stopped' ? /are equal/ : /are copied during the cutover .*busy$/);
   });
 
   test('of a replica names the unlogged tables and sequences, and has the rest', async () => {

@@ -160,6 +160,12 @@ export class FollowedTables {
     return { equalCount: queries.size - unequal.size, busy: stillBusy.length > 0 ? this.#describe(stillBusy) : null };
   }
 
+  /** Defers the tables that `compareRows` could not settle. */
+  deferUnverified(): void {
+    const names = [...this.#unverified].filter(name => this.#followed.has(name));
+    this.#defer(names, "were written to while they were compared after the old server's restart");
+  }
+
   /**
    * Lets the subscription pass a change that it fails on, which stays in the source's WAL even if its cause is undone.
    * `error` is an entry of the target's log, beginning with the SQLSTATE. PostgreSQL needs a table and its columns even

@@ -250,6 +250,12 @@ export class DatabaseSubscription {
     return result;
   }
 
+  /** See `FollowedTables.deferUnverified`. */
+  async deferUnverified(): Promise<void> {
+    this.#tables.deferUnverified();
+    await this.#unsubscribeDeferredTables();
+  }
+
   /** Removes the cause of a worker's error in the target's log, if it is this subscription's and that is possible. */
   async repair(error: string): Promise<void> {
     const { source, target, name, signal } = this.#options;

@@ -167,11 +167,12 @@ export class SyncMonitor {
   async #copyLastData(signal: AbortSignal): Promise<void> {
     const { subscriptions } = this.#options;
     await this.#catchUp(signal);
-    const busy = await this.#compareRows(signal);
-    if (busy !== null)
-      throw new Obstacle(
-        `has restarted, and tables that must be compared are still being written to ${busy}. Stop everything that writes there`,
-      );
+    if ((await this.#compareRows(signal)) !== null) {
+      // A table stays deferred for good, so a forgotten writer must refuse the cutover first. A heartbeat need not.
+      const refusal = await this.#options.checkWriters?.();
+      if (refusal) throw new Obstacle(refusal);
+      for (const subscription of subscriptions) await subscription.deferUnverified();
+    }
     // Replication stops before the sequences are copied. Otherwise a row could arrive later with an ID beyond the
     // copied sequence's value, and the sequence would hand out that ID again.
     for (const subscription of subscriptions) await subscription.stop();
