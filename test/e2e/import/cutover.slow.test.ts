@@ -112,12 +112,17 @@ describe.runIf(has('postgresql-15'))('the cutover', () => {
     expect(await finish()).toMatchObject(refusal('start again'));
   });
 
-  it('of a logical copy says what it cannot check after a restart of the source', async () => {
+  it('of a logical copy compares the rows after a restart of the source', async () => {
     await follow('logical');
     unmanaged.stop(server);
     unmanaged.start(server);
-    await until('the dry run passes', async () => (await finish('--dry-run')).code === 0);
-    expect(await finish()).toMatchObject({ code: 0, stderr: expect.stringMatching(/has restarted[^]*snapshot/) });
+    const reports: string[] = [];
+    await until('the cutover passes', async () => {
+      const { code, stderr } = await finish();
+      reports.push(stderr);
+      return code === 0;
+    });
+    expect(reports.join()).toMatch(/has restarted, so the rows were compared/);
   });
 
   it.each(['physical', 'logical'] as const)(
