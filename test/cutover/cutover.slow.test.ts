@@ -10,6 +10,7 @@ describe.runIf(has('postgresql-15', 'psql'))('the cutover of a copy', () => {
   it.each([
     ['is refused after a rotated password and a restart', 18, { reason: expect.stringContaining('login') }],
     ['is refused after a failover to a replica that lags', 60, { reason: expect.stringContaining('diverged') }],
+    ['is refused if the copy restarts after such a failover', 7029, { reason: expect.stringContaining('diverged') }],
     ['is refused until a forgotten writer has stopped', 14, { kind: 'cutover' }],
     ['names NOLOGIN although a logical copy was killed since', 351, { kind: 'cutover' }],
     ['names the last unlogged table if the link breaks during its copy', 8, { kind: 'cutover' }],

@@ -364,7 +364,7 @@ export class BackupScheduler {
     const expired = findExpiredObjects({ ...listing, damagedIds }, this.#options, Date.now());
     const { unreadableIds, standaloneIds } = await archive.readBackupInventory();
     // A backup whose record cannot be read goes with the first later backup that expires. A standalone one cannot be
-    // taken again, so it stays until the operator repairs or deletes it, with whatever may be its WAL and configuration.
+    // taken again, so it stays until the operator repairs or deletes it, with its WAL and configuration.
     const unreadable = unreadableIds.filter(
       id => !standaloneIds.includes(id) && expired.backups.some(backup => backup.id > id),
     );

@@ -106,6 +106,12 @@ describe('up --from postgresql://…', () => {
       });
       await writer.waitForWrites(200);
       await writer.stop();
+      // The copy's role cannot disable the subscription, which could still commit.
+      expect(await cluster.command('cluster', 'finish-import')).toMatchObject({
+        code: 6,
+        stderr: expect.stringContaining('(news)') as string,
+      });
+      await unmanaged.asSuperuser(server, client => client.query('alter subscription news disable'));
       expectSuccess(await cluster.command('cluster', 'finish-import'));
       expectSuccess(await up);
       expect(await rowsOf({ ...APP, port: cluster.port })).toEqual(writer.acknowledged);

@@ -64,7 +64,7 @@ export interface ImportStreamingOptions {
   readonly answerDryRun?: () => boolean | Promise<boolean>;
   /** Called with each transaction that the copy commits on the source in order to wait for its arrival. */
   readonly onMarker?: (marker: Pick<Marker, 'xid' | 'atMs'>) => void;
-  /** Called in a cutover, at least as its last step, after a marker. Returns a reason to refuse, or null. Never rejects. */
+  /** Called after a marker, at least as a cutover's last step. Returns a reason to refuse, or null. Never rejects. */
   readonly checkWriters?: () => Promise<string | null>;
   /** Called once for each requested cutover, before the position that the copy must reach is read. Never rejects. */
   readonly beforeCutover: () => Promise<void>;
@@ -111,9 +111,9 @@ const STANDBY_SETTINGS = [
 const REPLICA_DOUBT = 'is a replica, and the copy cannot tell whether it has everything from its primary';
 const DIVERGED_OBSTACLE =
   'has a history that has diverged from that of the copy, as after a failover to a replica that lacked some WAL: give up this copy with `understudy destroy` and start again';
-/** From rescanLatestTimeLine in xlogrecovery.c, and StartReplication in walsender.c. */
+/** From rescanLatestTimeLine and InitWalRecovery in xlogrecovery.c, and StartReplication in walsender.c. */
 const DIVERGED_PATTERN =
-  /forked off current database system timeline|is not a child of|is not in this server's history/;
+  /forked off current database system timeline|is not a child of|does not contain minimum recovery point|is not in this server's history/;
 /** The WAL receiver's messages at the start and the end of a stream (walreceiver.c). */
 const STREAM_EVENT_PATTERN = /started streaming WAL|restarted WAL streaming|replication terminated by|FATAL:/g;
 const CUT_OFF_REFUSAL =
