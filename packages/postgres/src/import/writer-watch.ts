@@ -18,6 +18,7 @@ import pg from 'pg';
 import { ADMIN_APPLICATION_NAME, type Endpoint, getFirstRow, type QueryRow } from '../client/connection.ts';
 import { USER_DATABASES_SQL } from './logical/catalog.ts';
 import { querySource } from './logical/obstacles.ts';
+import { isReadOnlyByDefault } from './read-only-default.ts';
 
 const POLL_MS = 100;
 /** A transaction that ends within this time is judged by what it has written. */
@@ -230,12 +231,7 @@ async function readStatistics(source: Endpoint): Promise<Statistics> {
 /** Reads whether the source would let a new session write. Throws the errors of withConnection. */
 export async function readSourceOpenness(source: Endpoint): Promise<SourceOpenness> {
   const setting = 'default_transaction_read_only';
-  const [own] = await querySource<'setting' | 'source'>(
-    { ...source, keepsSessionDefaults: true },
-    `SELECT setting, source FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) '${setting}'`,
-  );
-  // A setting of this session's role or database hides the server's.
-  const readOnly = own?.setting === 'on' && !/user|database/.test(own.source);
+  const readOnly = await isReadOnlyByDefault(source);
   const databases = await querySource<'datname'>(
     source,
     `SELECT datname FROM pg_database d WHERE datname IN (${USER_DATABASES_SQL}) AND datallowconn AND NOT coalesce(

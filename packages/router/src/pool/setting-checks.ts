@@ -42,27 +42,24 @@ export function selectSettingsToCheck(settings: ReadonlyMap<string, string>): Cl
 }
 
 const list = (names: readonly string[]): string => `'{${names}}'::pg_catalog.text[]`;
-const EQUALS = 'OPERATOR(pg_catalog.=)';
 
 /** Only a granted privilege counts, so that most logins have no facts, and share the backends of plain ones. */
-const PRIVILEGES_SQL = `UNION ALL SELECT pg_catalog.concat_ws(' ', 'may set', h.oid, c.name)
-  FROM (TABLE login UNION TABLE named) AS h, from_client AS c
-  WHERE NOT h.rolsuper AND pg_catalog.has_parameter_privilege(h.oid, c.name, 'SET')`;
+const MAY_SET_SQL = "pg_catalog.has_parameter_privilege(h.oid, c.name, 'SET')";
 
-const buildQuery = (membership: 'MEMBER' | 'SET', privilegesSql = ''): PreparedInternalQuery =>
+const buildQuery = (membership: 'MEMBER' | 'SET', maySetSql = 'false'): PreparedInternalQuery =>
   new PreparedInternalQuery(`WITH login AS (
-      SELECT oid, rolname, rolsuper FROM pg_catalog.pg_roles WHERE rolname ${EQUALS} $1::pg_catalog.name
+      SELECT oid, rolname, rolsuper FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name
     ), from_client AS (
       SELECT pg_catalog.unnest(pg_catalog.string_to_array($3, ',')) AS name
     ), stored AS (
       SELECT name, entry FROM login, pg_catalog.pg_database AS d, pg_catalog.pg_db_role_setting AS s,
         pg_catalog.unnest(s.setconfig) AS entry, pg_catalog.unnest(${list([...ROLE_SETTINGS, ...TABLESPACE_SETTINGS])}) AS name
-      WHERE d.datname ${EQUALS} $2::pg_catalog.name AND pg_catalog.starts_with(entry, pg_catalog.concat(name, '='))
-        AND s.setdatabase ${EQUALS} ANY (ARRAY[0, d.oid]) AND s.setrole ${EQUALS} ANY (ARRAY[0, login.oid])
+      WHERE d.datname OPERATOR(pg_catalog.=) $2::pg_catalog.name AND pg_catalog.starts_with(entry, pg_catalog.concat(name, '='))
+        AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, login.oid])
     ), named AS (
-      SELECT oid, rolname, rolsuper FROM pg_catalog.pg_roles WHERE rolname ${EQUALS} ANY (ARRAY(
+      SELECT oid, rolname, rolsuper FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) ANY (ARRAY(
         SELECT pg_catalog.substr(entry, pg_catalog.length(name) OPERATOR(pg_catalog.+) 2)::pg_catalog.name FROM stored
-          WHERE name ${EQUALS} ANY (${list(ROLE_SETTINGS)})
+          WHERE name OPERATOR(pg_catalog.=) ANY (${list(ROLE_SETTINGS)})
         UNION ALL VALUES ($4::pg_catalog.name), ($5::pg_catalog.name)))
     )
     SELECT pg_catalog.concat_ws(' ', 'role', g.oid, pg_catalog.hashname(g.rolname), g.rolsuper,
@@ -71,13 +68,14 @@ const buildQuery = (membership: 'MEMBER' | 'SET', privilegesSql = ''): PreparedI
         pg_catalog.has_tablespace_privilege(h.oid, t.oid, 'CREATE'))
       FROM (TABLE login UNION TABLE named) AS h, pg_catalog.pg_tablespace AS t
       WHERE ARRAY(SELECT name FROM stored UNION ALL TABLE from_client) OPERATOR(pg_catalog.&&) ${list(TABLESPACE_SETTINGS)}
-    ${privilegesSql}`);
+    UNION ALL SELECT pg_catalog.concat_ws(' ', 'may set', h.oid, c.name)
+      FROM (TABLE login UNION TABLE named) AS h, from_client AS c WHERE NOT h.rolsuper AND ${maySetSql}`);
 
 /** PostgreSQL 15 has added privileges on settings, and 16 the option SET of a membership. */
 const QUERIES = {
   14: buildQuery('MEMBER'),
-  15: buildQuery('MEMBER', PRIVILEGES_SQL),
-  later: buildQuery('SET', PRIVILEGES_SQL),
+  15: buildQuery('MEMBER', MAY_SET_SQL),
+  later: buildQuery('SET', MAY_SET_SQL),
 } as const;
 
 /**
