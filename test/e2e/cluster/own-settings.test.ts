@@ -22,6 +22,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   memory: '1073741824',
   interval: '2d',
   longInterval: '2d',
+  timeOfDay: '02:30',
   absolutePath: '/other',
   host: '127.0.0.2',
   conninfo: 'host=127.0.0.2',
