@@ -90,7 +90,10 @@ test("an internal connection ignores the users' timeouts and transaction default
   await monitor.probePrimary();
   expect(Object.keys(monitor.configuredSettings!.values).sort()).toEqual([
     'client_min_messages',
+    'local_preload_libraries',
     'search_path',
+    'session_preload_libraries',
+    'shared_preload_libraries',
     'synchronous_commit',
     'synchronous_standby_names',
   ]);
