@@ -175,6 +175,7 @@ export class ServerMonitor {
     this.#suspendedSinceMs = this.#isSuspended ? (this.#suspendedSinceMs ?? now) : null;
     // A server that shuts down answers no queries. The shutdown has its own timeout.
     if (this.#server.isShuttingDown) return this.#hangTimer.restart(now);
+    this.#discardUnobservedTime(now);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
@@ -290,6 +291,7 @@ export class ServerMonitor {
 
   async #observeRunning(pid: number): Promise<void> {
     const startMs = this.#now();
+    this.#discardUnobservedTime(startMs);
     this.#unansweredSinceMs ??= startMs;
     try {
       if (this.#respondedAtMs === null) {
@@ -377,6 +379,11 @@ export class ServerMonitor {
     this.#loginError = message;
     this.#failedObservations = 0;
     if (this.#respondedAtMs !== null) this.#restartHangTimer(this.#now());
+  }
+
+  /** Keeps the agent's sleep between two observations from counting as a hang. */
+  #discardUnobservedTime(nowMs: number): void {
+    if (this.#unansweredSinceMs === null && !this.#isSuspended) this.#hangTimer.restart(nowMs);
   }
 
   #restartHangTimer(nowMs: number): void {

@@ -27,3 +27,28 @@ test.runIf(process.platform === 'linux')('G14: a hang lasts from its first sign,
   for (nowMs of [2000, 2100, 2200]) monitor.updateHangTimers();
   expect(monitor.report()).toMatchObject({ kind: 'unresponsive', forMs: 500 + 8 * 200, elapsedMs: 200 });
 });
+
+test("G15: the agent's sleep between two observations does not count as a hang", async () => {
+  const sandbox = await createSandbox('embedded');
+  onTestFinished(() => sandbox.close());
+  const n1 = await sandbox.member('n1', 30);
+  await startPrimary(n1);
+  let nowMs = 0;
+  const monitor = new ServerMonitor(
+    n1.server,
+    { ...DEFAULT_FAILOVER_CONFIG, hangTimeoutMs: 500 },
+    () => nowMs,
+    () => true,
+  );
+  await until('an observation', () => monitor.observe().then(() => monitor.observation));
+
+  nowMs = 10_000;
+  monitor.updateHangTimers();
+  expect(monitor.report()).toMatchObject({ kind: 'primary' });
+
+  nowMs = 20_000;
+  const observing = monitor.observe();
+  monitor.updateHangTimers();
+  expect(monitor.report()?.kind).not.toBe('unresponsive');
+  await observing;
+});
