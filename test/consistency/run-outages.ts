@@ -8,7 +8,7 @@ import { OUTAGES, type OutageName } from './outages.ts';
 
 const SETTINGS = {
   // The cohort changes sooner than by default.
-  UNDERSTUDY_FAILOVER_REPLICA_TIMEOUT_MS: '5000',
+  UNDERSTUDY_FAILOVER_LEASE_MS: '4000',
   // A read without a floor waits for the end of the fault, however slow the machine is.
   UNDERSTUDY_PROXY_HOLD_TIMEOUT_MS: '120000',
 };

@@ -19,8 +19,7 @@ const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 const RESPONSE_TIMEOUT_MS = 10_000;
 
 /** Settings for member.yaml. All machines share a few cores, so a short stall must not count as a failure. */
-export const RELAXED_FAILOVER_YAML =
-  'failover: { leaseMs: 4000, hangTimeoutMs: 10000, streamVetoMs: 4000, electionTimeoutMs: 12000, replicaTimeoutMs: 10000 }';
+export const RELAXED_FAILOVER_YAML = 'failover: { hangTimeoutMs: 10000, electionTimeoutMs: 12000 }';
 
 /** A stand-in for scp that copies directly to a machine, since ssh is not under test. */
 const SCP = `#!/bin/bash

@@ -55,7 +55,7 @@ if (!protocols.every(each => ['simple', 'unnamed', 'named'].includes(each)))
 // The clients saturate the machine, which must cause neither a failover nor a timeout.
 const cluster = await TestCluster.start({
   proxy: { workers: 1, queueTimeoutMs: 600_000, holdTimeoutMs: 600_000 },
-  failover: { hangTimeoutMs: 60_000, leaseMs: 60_000, streamVetoMs: 60_000, replicaTimeoutMs: 60_000 },
+  failover: { hangTimeoutMs: 60_000, leaseMs: 60_000 },
 });
 const clients = Array.from({ length: clientCount }, () => new pg.Client(cluster.url).on('error', () => undefined));
 try {

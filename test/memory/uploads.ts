@@ -19,7 +19,7 @@ const UPLOADS: Record<string, pg.QueryConfig> = {
 const cluster = await TestCluster.start({
   replicas: 1,
   proxy: { workers: 1 },
-  failover: { hangTimeoutMs: 60_000, leaseMs: 60_000, streamVetoMs: 60_000, replicaTimeoutMs: 60_000 },
+  failover: { hangTimeoutMs: 60_000, leaseMs: 60_000 },
 });
 const clients = Array.from({ length: 10 }, () => new pg.Client(cluster.url).on('error', () => undefined));
 try {

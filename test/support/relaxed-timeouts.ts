@@ -1,12 +1,11 @@
 // Relaxes the failure detection timeouts of test clusters, so that a busy machine does not cause failovers.
 
-import type { FailoverConfig } from '../../packages/core/src/cluster/failover-config.ts';
+import type { Settings } from '../../packages/core/src/cluster/settings.ts';
 import { toEnvironmentVariableName } from '../../packages/server/src/settings/environment.ts';
 
-export const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
+export const RELAXED_TIMEOUTS: Partial<Settings['failover']> = {
   leaseMs: 4000,
   hangTimeoutMs: 10_000,
-  streamVetoMs: 4000,
   electionTimeoutMs: 6000,
 };
 
@@ -18,7 +17,7 @@ export const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
  * Every file of the stage `e2e` begins with these timeouts. They are set in the environment, which overrides
  * understudy.yaml.
  */
-export function useRelaxedTimeouts(overrides: Partial<FailoverConfig> = {}): void {
+export function useRelaxedTimeouts(overrides: Partial<Settings['failover']> = {}): void {
   for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides }))
     process.env[toEnvironmentVariableName(`failover.${key}`)] = String(value);
 }

@@ -285,7 +285,7 @@ export class TwinServers {
     // `all` adds whole transactions on replicas to the paths that the default takes.
     const routing = { freshWaitMs: 2, readsInTransactions: process.env['TEST_READS_IN_TRANSACTIONS'] ?? 'all' };
     // Long timeouts prevent a spurious failover on a busy machine during a run of several hours.
-    const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000, streamVetoMs: 10_000 };
+    const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000 };
     const settings = { postgres: POSTGRES, routing, failover };
     await (proxies > 1 ? this.#startServices(settings, proxies) : this.#startOnOneMachine(settings));
     const status = await until('a healthy cluster', () => this.#healthy(), 60_000);

@@ -1,15 +1,23 @@
 // The router's configuration and its defaults.
 
-import { DEFAULT_SETTINGS, type Settings } from '@understudy/core/cluster';
+import { DEFAULT_SETTINGS, type Settings, toTimerMs } from '@understudy/core/cluster';
 import type { BackendTls } from './backend/tls.ts';
 
-/** The settings that a router takes as they are. The table of settings describes each. */
+/** The settings that a router uses. The table of settings describes each. */
 type RouterSettings = Settings['routing'] & Settings['proxy'] & Pick<Settings, 'consistency'>;
+
+const toTimersByName = (timeouts: Readonly<Record<string, number>>): Record<string, number> =>
+  Object.fromEntries(Object.entries(timeouts).map(([name, ms]) => [name, toTimerMs(ms)]));
 
 export const toRouterSettings = ({ routing, proxy, consistency }: Settings): RouterSettings => ({
   ...routing,
   ...proxy,
   consistency,
+  holdTimeoutMs: toTimerMs(proxy.holdTimeoutMs),
+  serverIdleMs: toTimerMs(proxy.serverIdleMs),
+  queueTimeoutMs: toTimerMs(proxy.queueTimeoutMs),
+  roleQueueTimeoutMs: toTimersByName(proxy.roleQueueTimeoutMs),
+  databaseQueueTimeoutMs: toTimersByName(proxy.databaseQueueTimeoutMs),
 });
 
 /** Configuration of a router. Times are in milliseconds, sizes in bytes. */

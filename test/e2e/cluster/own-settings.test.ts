@@ -33,7 +33,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   levelsByName: 'other=eventual',
   membersByName: 'other=n2',
   countsByName: 'other=1',
-  timeoutsByName: 'other=1',
+  timeoutsByName: 'other=100',
   extensionFunctions: 'other/f=read',
   provider: 'system',
   'tls.mode': 'require',
@@ -43,7 +43,9 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
 function chooseValue(key: SettingKey): string {
   const { type, default: value } = SETTINGS[key];
   if (typeof type === 'string') return SAMPLES[type] ?? 'other';
-  return SAMPLES[key] ?? ('min' in type ? String(Number(value ?? type.min) + 1) : type.find(each => each !== value)!);
+  return (
+    SAMPLES[key] ?? ('min' in type ? String(Math.max(Number(value), type.min) + 1) : type.find(each => each !== value)!)
+  );
 }
 
 let cluster: TestCluster;
@@ -161,3 +163,18 @@ test.each(['proxy.poolSzie', 'proxi.poolSize', 'routing.poolSize', 'poolSize'])(
     await expect(change(name, '30')).rejects.toThrow('did you mean proxy.poolSize?');
   },
 );
+
+test.each([
+  ['postgres.statement_timeout', "the setting's name is statement_timeout"],
+  ['understudy.consistency', "the cluster's setting is consistency"],
+  ['failover.heartbeatMs', 'from failover.leaseMs'],
+])('G19: `config set` refuses %s, which would do nothing', (name, advice) =>
+  expect(change(name, '30')).rejects.toThrow(advice),
+);
+
+test('G19: a setting of an earlier release in the file is reported until it is removed', async () => {
+  writeFileSync(file(), 'failover: { heartbeatMs: 10000 }');
+  await cluster.waitForStatus('a warning', ({ settingsWarning }) => /failover.heartbeatMs/.test(settingsWarning ?? ''));
+  writeFileSync(file(), '');
+  await cluster.waitForStatus('no warning', ({ settingsWarning }) => settingsWarning === undefined);
+});

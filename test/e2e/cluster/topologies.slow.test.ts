@@ -18,7 +18,6 @@ describe('delayed, cascading and zoned replicas', () => {
 
   beforeAll(async () => {
     cluster = await TestCluster.prepare();
-    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 1500\n');
     expect((await cluster.up('--replicas', '1')).code).toBe(0);
     await onRouter('create table t as select generate_series(1, 3) as i');
   });

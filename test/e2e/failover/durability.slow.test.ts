@@ -28,7 +28,7 @@ describe('durability of commits', () => {
     hasOwnDisk = has('root', 'mount', 'umount', 'fallocate') && cluster.mountDisk(DISK_MB);
     // `up` runs in this directory and finds the file there. `flapBlockMs` is short because these tests fail over
     // repeatedly.
-    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 2000\n  flapBlockMs: 1\n');
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
     expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
     await query('create table notes(n int)');

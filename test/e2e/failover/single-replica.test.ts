@@ -21,10 +21,7 @@ describe('a cluster that blocks commits when it has no replica', () => {
   beforeAll(async () => {
     cluster = await TestCluster.prepare();
     // `up` runs in this directory and finds the file there.
-    writeFileSync(
-      join(cluster.parent, 'understudy.yaml'),
-      'whenAlone: block\nfailover:\n  replicaTimeoutMs: 1500\n  flapBlockMs: 1\n',
-    );
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'whenAlone: block\nfailover:\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
     expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
     client = cluster.client();

@@ -29,6 +29,7 @@ export * from './replication-slot.ts';
 export * from './rule.ts';
 export * from './sequence-advance.ts';
 export * from './server-report.ts';
+export * from './setting-names.ts';
 export * from './settings.ts';
 export * from './software.ts';
 export * from './spare-replicas.ts';

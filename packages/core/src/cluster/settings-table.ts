@@ -179,7 +179,7 @@ export const SETTINGS_TABLE = {
     default: 20,
     scope: 'routers',
     description:
-      'How long a read waits for a replica to become fresh enough. While the primary is busy and sends its WAL late, a read waits longer, by at most ten times this and 200 ms.',
+      'How long a read waits for a replica to become fresh enough; with 0 it never waits. While the primary is busy and sends its WAL late, a read waits longer, by at most ten times this and 200 ms.',
   },
   'routing.onStale': {
     type: ['wait', 'primary', 'error'],
@@ -225,7 +225,8 @@ export const SETTINGS_TABLE = {
     type: { min: 0, max: 3_600_000 },
     default: null,
     scope: 'routers',
-    description: 'A replica that is further behind than this gets no reads, until it is at half of this limit again.',
+    description:
+      'A replica that is further behind than this gets no reads, until it is at half of this limit again. null: no limit.',
   },
   'routing.replicaMaxLagBytes': {
     type: 'size',
@@ -431,7 +432,7 @@ export const SETTINGS_TABLE = {
       'Megabytes in which each worker keeps the analyses and texts of statements. A statement takes about 4 kB, and its analysis 400 bytes for each further role or database that uses it. One that does not fit is parsed again.',
   },
   'proxy.holdTimeoutMs': {
-    type: { min: 0, max: 3_600_000 },
+    type: { min: 100, max: 3_600_000, zero: 'never' },
     default: 30_000,
     scope: 'routers',
     description:
@@ -459,7 +460,7 @@ export const SETTINGS_TABLE = {
       'Maximum number of connections to one server, of all workers and proxies together. The default follows max_connections, less a reserve of a quarter, or of at most 50.',
   },
   'proxy.queueTimeoutMs': {
-    type: { min: 0, max: 3_600_000 },
+    type: { min: 100, max: 3_600_000, zero: 'never' },
     default: 30_000,
     scope: 'routers',
     description: 'How long a client waits for a server connection before it gets an error.',
@@ -482,13 +483,13 @@ export const SETTINGS_TABLE = {
     type: 'timeoutsByName',
     default: {},
     scope: 'routers',
-    description: 'Replaces queueTimeoutMs for the clients of a role, as role=milliseconds.',
+    description: 'Replaces queueTimeoutMs for the clients of a role, as role=milliseconds. 0 means never.',
   },
   'proxy.databaseQueueTimeoutMs': {
     type: 'timeoutsByName',
     default: {},
     scope: 'routers',
-    description: 'Replaces queueTimeoutMs for the clients of a database, as database=milliseconds.',
+    description: 'Replaces queueTimeoutMs for the clients of a database, as database=milliseconds. 0 means never.',
   },
   'proxy.lanes': {
     type: ['on', 'off'],
@@ -497,7 +498,7 @@ export const SETTINGS_TABLE = {
     description: 'Whether quick reads of several clients share server connections.',
   },
   'proxy.serverIdleMs': {
-    type: { min: 0, max: 3_600_000 },
+    type: { min: 100, max: 3_600_000, zero: 'never' },
     default: 60_000,
     scope: 'routers',
     description: 'A server connection that is not used for this long is closed.',
@@ -529,25 +530,25 @@ export const SETTINGS_TABLE = {
     description: 'How long a client may take to log in.',
   },
   'proxy.idleTimeoutMs': {
-    type: { min: 0, max: 604_800_000 },
+    type: { min: 1, max: 604_800_000, zero: 'never' },
     default: 0,
     scope: 'routers',
-    description: 'A client that is idle for this long is disconnected; 0 means never.',
+    description: 'A client that is idle for this long is disconnected.',
   },
   'proxy.idleInTransactionTimeoutMs': {
-    type: { min: 0, max: 604_800_000 },
+    type: { min: 1, max: 604_800_000, zero: 'never' },
     default: 0,
     scope: 'routers',
     description: 'The same for a client that is idle in a transaction.',
   },
   'proxy.queryTimeoutMs': {
-    type: { min: 0, max: 604_800_000 },
+    type: { min: 1, max: 604_800_000, zero: 'never' },
     default: 0,
     scope: 'routers',
-    description: 'A statement that takes longer than this, including waiting, is cancelled; 0 means never.',
+    description: 'A statement that takes longer than this, including waiting, is cancelled.',
   },
   'proxy.drainTimeoutMs': {
-    type: { min: 0, max: 3_600_000 },
+    type: { min: 1, max: 3_600_000, zero: 'never' },
     default: 10_000,
     scope: 'routers',
     description: 'How long a proxy service that is stopping waits for open transactions to end.',
@@ -557,44 +558,24 @@ export const SETTINGS_TABLE = {
     default: 'auto',
     scope: 'clusterStart',
     description:
-      'fast replaces an unreachable primary within about a second. tolerant rides out network interruptions of a few seconds, with leaseMs 8000, streamVetoMs 4000 and replicaTimeoutMs 10000. auto: fast for `up`, tolerant on several machines.',
-  },
-  'failover.heartbeatMs': {
-    type: { min: 1, max: 86_400_000 },
-    default: 250,
-    scope: 'clusterStart',
-    description:
-      'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas four.',
+      'fast replaces an unreachable primary within about a second. tolerant rides out network interruptions of a few seconds, with leaseMs 8000. auto: fast for `up`, tolerant on several machines.',
   },
   'failover.leaseMs': {
-    type: { min: 1, max: 86_400_000 },
+    type: { min: 500, max: 86_400_000 },
     default: 1000,
     scope: 'clusterStart',
     description:
-      'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',
+      'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages. The other intervals of failure detection follow from it.',
   },
   'failover.hangTimeoutMs': {
-    type: { min: 1, max: 86_400_000 },
+    type: { min: 500, max: 86_400_000 },
     default: 1500,
     scope: 'clusterStart',
     description:
       'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, an eighth of this time is enough.',
   },
-  'failover.streamVetoMs': {
-    type: { min: 1, max: 86_400_000 },
-    default: 1500,
-    scope: 'clusterStart',
-    description:
-      'If a replica has received a message from the primary within this time, the primary counts as alive, as long as connections to it succeed.',
-  },
-  'failover.replicaTimeoutMs': {
-    type: { min: 1, max: 86_400_000 },
-    default: 5000,
-    scope: 'clusterStart',
-    description: 'The acknowledgement of a replica that has been away for longer than this no longer counts.',
-  },
   'failover.electionTimeoutMs': {
-    type: { min: 1, max: 86_400_000 },
+    type: { min: 500, max: 86_400_000 },
     default: 3000,
     scope: 'clusterStart',
     description:

@@ -60,9 +60,16 @@ export interface SettingTypes
   readonly membersByName: ByName<string>;
 }
 
+/** A range of whole numbers. With `zero`, the setting is a timeout that 0 turns off. */
+export interface SettingRange {
+  readonly min: number;
+  readonly max: number;
+  readonly zero?: 'never';
+}
+
 export interface SettingDeclaration {
-  /** A named type, a list of choices, or a range of whole numbers. */
-  readonly type: keyof SettingTypes | readonly string[] | { readonly min: number; readonly max: number };
+  /** A named type, a list of choices, or a range. */
+  readonly type: keyof SettingTypes | readonly string[] | SettingRange;
   /** Null is a valid value if it is the default. */
   readonly default: string | number | boolean | object | null;
   readonly scope: keyof typeof SETTING_SCOPES;
@@ -75,6 +82,22 @@ export const SETTINGS: Readonly<Record<SettingKey, SettingDeclaration>> = {
 };
 export const isServiceSetting = (key: string): boolean => Object.hasOwn(SERVICE_SETTINGS_TABLE, key);
 export const SETTING_KEYS = Object.keys(SETTINGS) as readonly SettingKey[];
+
+/** Settings of earlier releases. A configuration that has one still loads, with a warning. */
+export const REMOVED_SETTING_KEYS: readonly string[] = [
+  'failover.heartbeatMs',
+  'failover.streamVetoMs',
+  'failover.replicaTimeoutMs',
+];
+
+/** Returns a sentence without its full stop that says what has replaced these of `REMOVED_SETTING_KEYS`. */
+export const describeRemovedSettings = (keys: readonly string[]): string =>
+  `Understudy now derives ${keys.join(', ')} from failover.leaseMs`;
+
+const NEVER_MS = 2_000_000_000;
+
+/** Turns a timeout of 0, which means never, into 23 days, which a timer of Node.js can still hold. */
+export const toTimerMs = (timeoutMs: number): number => timeoutMs || NEVER_MS;
 
 type ValueOfType<T> = T extends keyof SettingTypes
   ? SettingTypes[T]

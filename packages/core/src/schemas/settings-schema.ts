@@ -7,34 +7,43 @@ import { parseTimeOfDay } from '../cluster/calendar.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
-import { FAILOVER_PROFILES, type FailoverProfile } from '../cluster/failover-config.ts';
+import { type FailoverProfile, PROFILE_LEASES_MS } from '../cluster/failover-config.ts';
 import { isMemberId, MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
 import {
   MAX_POSTGRES_SETTING_COUNT,
   normalizePostgresSettings,
   validatePostgresSetting,
 } from '../cluster/postgres-settings.ts';
+import { findMisplacedSetting } from '../cluster/setting-names.ts';
 import {
   CONSISTENCY_LEVELS,
+  getSetting,
+  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
+  type SettingRange,
   type Settings,
   type SettingTypes,
   withSettings,
 } from '../cluster/settings.ts';
+import { SETTINGS_TABLE } from '../cluster/settings-table.ts';
 import { parseSourceConninfo } from '../cluster/standby.ts';
+
+const formatRange = ({ min, max, zero }: SettingRange): string => `${min} to ${max}${zero ? ', or 0 for never' : ''}`;
 
 /**
  * An integer in a range. Also accepts digits as a string, which is how environment variables and quoted YAML carry
  * numbers.
  */
-function integerBetween(min: number, max: number): z.ZodType<number> {
+function integerIn(range: SettingRange): z.ZodType<number> {
+  const isInRange = (value: number): boolean =>
+    Number.isInteger(value) && ((value >= range.min && value <= range.max) || (value === 0 && 'zero' in range));
   const error = (issue: { readonly input?: unknown }): string =>
-    `must be a whole number from ${min} to ${max}${formatActualValue(issue.input)}`;
+    `must be a whole number from ${formatRange(range)}${formatActualValue(issue.input)}`;
   return z.preprocess(
     value => (typeof value === 'string' && /^\d{1,15}$/.test(value.trim()) ? Number(value) : value),
-    z.number({ error }).int({ error }).min(min, { error }).max(max, { error }),
+    z.number({ error }).refine(isInRange, { error }),
   );
 }
 
@@ -93,7 +102,7 @@ const postgres = z.preprocess(
       if (entries.length > MAX_POSTGRES_SETTING_COUNT)
         context.addIssue({ code: 'custom', message: `has more than ${MAX_POSTGRES_SETTING_COUNT} settings` });
       for (const [name, value] of entries) {
-        const problem = validatePostgresSetting(name, value);
+        const problem = findMisplacedSetting(name) ?? validatePostgresSetting(name, value);
         if (problem !== null) context.addIssue({ code: 'custom', message: problem, path: [name] });
       }
     }),
@@ -163,7 +172,7 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   urls: listOf(z.url({ protocol: /^https?$/, error: 'must be a URL such as https://10.0.0.1:2379' }), 'URLs', 15),
   extensions: listOf(z.string().regex(/^[A-Za-z][\w-]{0,62}$/, 'is not the name of an extension'), 'names', 100),
   accessRules: z.union([z.string(), z.literal(false)], 'must be a text or false'),
-  delay: integerBetween(0, MAX_APPLY_DELAY_MS),
+  delay: integerIn({ min: 0, max: MAX_APPLY_DELAY_MS }),
   weight: z.coerce.number('must be a number').min(0, 'must not be negative').max(1000, 'must be at most 1000'),
   absolutePath: z.string('must be a directory').startsWith('/', 'must be an absolute path'),
   archive: text('a directory or s3://bucket/prefix'),
@@ -184,8 +193,8 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   ),
   levelsByName: nameMap(oneOf(CONSISTENCY_LEVELS), 'levels'),
   membersByName: nameMap(text('the ID of a member'), 'members'),
-  countsByName: nameMap(integerBetween(1, 10_000), 'numbers'),
-  timeoutsByName: nameMap(integerBetween(0, 3_600_000), 'milliseconds'),
+  countsByName: nameMap(integerIn({ min: 1, max: 10_000 }), 'numbers'),
+  timeoutsByName: nameMap(integerIn(SETTINGS_TABLE['proxy.queueTimeoutMs'].type), 'milliseconds'),
   extensionFunctions: z.preprocess(
     toMap,
     z.record(
@@ -200,7 +209,7 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
 function buildSettingSchema(key: SettingKey): z.ZodType {
   const { type, default: value, description } = SETTINGS[key];
   const values: z.ZodType =
-    typeof type === 'string' ? NAMED_TYPES[type] : 'min' in type ? integerBetween(type.min, type.max) : oneOf(type);
+    typeof type === 'string' ? NAMED_TYPES[type] : 'min' in type ? integerIn(type) : oneOf(type);
   return (value === null ? values.nullable() : values).default(value).describe(description);
 }
 
@@ -237,48 +246,48 @@ export type SettingsResult =
  * with a dotted key such as `failover.leaseMs`. `autoProfile` is the meaning of `failover.profile: auto`.
  */
 export function parseSettings(value: unknown, autoProfile: FailoverProfile = 'fast'): SettingsResult {
-  const result = schema.safeParse(value);
+  const result = schema.safeParse(withoutRemovedSettings(value));
   if (!result.success) return { ok: false, issues: result.error.issues.flatMap(toSettingsIssues) };
   const parsed = result.data as Settings;
   const { profile } = parsed.failover;
-  const given = (value as { readonly failover?: object }).failover ?? {};
-  const timings = Object.entries(FAILOVER_PROFILES[profile === 'auto' ? autoProfile : profile]).filter(
-    ([name]) => !(name in given),
-  );
-  const settings = { ...parsed, failover: { ...parsed.failover, ...Object.fromEntries(timings) } };
-  return findSettingsConflict(settings) ?? { ok: true, settings };
+  const settings =
+    getSetting(value as object, 'failover.leaseMs') === undefined
+      ? withSettings(parsed, [['failover.leaseMs', PROFILE_LEASES_MS[profile === 'auto' ? autoProfile : profile]]])
+      : parsed;
+  const issues = [...listSettingsConflicts(settings)];
+  return issues.length > 0 ? { ok: false, issues } : { ok: true, settings };
 }
 
-/**
- * Looks for values that are valid individually but conflict with each other. Returns a failed result for the first
- * conflict, or null if there is none.
- */
-function findSettingsConflict(settings: Settings): SettingsResult | null {
-  const issue = (key: string, message: string): SettingsResult => ({
-    ok: false,
-    issues: [{ kind: 'bad-value', key, message }],
-  });
+function withoutRemovedSettings(value: unknown): unknown {
+  const { failover } = (value ?? {}) as { readonly failover?: unknown };
+  if (typeof failover !== 'object' || failover === null || Array.isArray(failover)) return value;
+  const kept = Object.entries(failover).filter(([name]) => !REMOVED_SETTING_KEYS.includes(`failover.${name}`));
+  return { ...(value as object), failover: Object.fromEntries(kept) };
+}
+
+/** Lists the values that are valid individually but conflict with each other. */
+function* listSettingsConflicts(settings: Settings): Iterable<SettingsIssue> {
+  const issue = (key: string, message: string): SettingsIssue => ({ kind: 'bad-value', key, message });
   if (settings.replicas === 0 && settings.whenAlone === 'block')
-    return issue('whenAlone', 'cannot be block in a cluster without replicas');
+    yield issue('whenAlone', 'cannot be block in a cluster without replicas');
   if (settings.acks > Math.max(1, settings.replicas)) {
-    return issue('acks', `must not be more than the number of replicas (${settings.replicas})`);
+    yield issue('acks', `must not be more than the number of replicas (${settings.replicas})`);
   }
   const { cert, key, mode, clientCa } = settings.tls;
   if ((cert === null) !== (key === null))
-    return issue(cert === null ? 'tls.cert' : 'tls.key', 'is missing: certificate and key go together');
+    yield issue(cert === null ? 'tls.cert' : 'tls.key', 'is missing: certificate and key go together');
   if (mode === 'off' && (cert !== null || clientCa !== null))
-    return issue('tls.mode', 'cannot be off if there is a certificate');
+    yield issue('tls.mode', 'cannot be off if there is a certificate');
   if (settings.socketDir !== null && (mode === 'require' || clientCa !== null))
-    return issue('socketDir', 'cannot be used if clients need TLS, which a Unix socket does not have');
+    yield issue('socketDir', 'cannot be used if clients need TLS, which a Unix socket does not have');
   const { fetchBackup, fetchWal } = settings.repository;
   if ((fetchBackup === null) !== (fetchWal === null))
-    return issue(
+    yield issue(
       fetchWal === null ? 'repository.fetchWal' : 'repository.fetchBackup',
       'is missing: the two commands go together',
     );
   if (settings.binDir !== null && settings.provider === 'embedded')
-    return issue('binDir', 'can only be used with the provider system');
-  return null;
+    yield issue('binDir', 'can only be used with the provider system');
 }
 
 function toSettingsIssues(issue: z.core.$ZodIssue): readonly SettingsIssue[] {
@@ -303,7 +312,7 @@ export function describeSettings(): readonly SettingDescription[] {
   return SETTING_KEYS.map(key => {
     const { type, default: value, description } = SETTINGS[key];
     const choices = type === 'logLevel' ? LOG_LEVELS : typeof type === 'string' ? [] : type;
-    const values = 'min' in choices ? `${choices.min} to ${choices.max}` : choices.join(' | ');
+    const values = 'min' in choices ? formatRange(choices) : choices.join(' | ');
     // The parser takes an empty text for an empty list or map.
     return { key, description, default: typeof value === 'object' && value !== null ? '' : value, values };
   });

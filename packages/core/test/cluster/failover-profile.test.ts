@@ -1,11 +1,25 @@
 import { expect, it } from 'vitest';
+import { toFailoverConfig } from '../../src/cluster/index.ts';
 import { parseSettings } from '../../src/schemas/index.ts';
 
 it.each([
-  [undefined, 'fast', { leaseMs: 1000, streamVetoMs: 1500 }],
-  [undefined, 'tolerant', { leaseMs: 8000, streamVetoMs: 4000 }],
-  [{ profile: 'fast' }, 'tolerant', { leaseMs: 1000, streamVetoMs: 1500 }],
-  [{ profile: 'tolerant', leaseMs: '9000' }, 'fast', { leaseMs: 9000, streamVetoMs: 4000 }],
-] as const)('the timings of %j where auto is %s', (failover, autoProfile, expected) =>
-  expect(parseSettings({ failover }, autoProfile)).toMatchObject({ settings: { failover: expected } }),
-);
+  [undefined, 'fast', [1000, 250, 1500, 5000]],
+  [undefined, 'tolerant', [8000, 250, 4000, 10_000]],
+  [{ profile: 'fast' }, 'tolerant', [1000, 250, 1500, 5000]],
+  [{ profile: 'tolerant', leaseMs: '500' }, 'fast', [500, 125, 1500, 5000]],
+  // An earlier release had these settings.
+  [
+    { leaseMs: 30_000, heartbeatMs: 10_000, streamVetoMs: 1, replicaTimeoutMs: 1 },
+    'fast',
+    [30_000, 250, 15_000, 37_500],
+  ],
+] as const)('the timings of %j where auto is %s', (failover, autoProfile, expected) => {
+  const result = parseSettings({ failover }, autoProfile);
+  const [leaseMs, heartbeatMs, streamVetoMs, replicaTimeoutMs] = expected;
+  expect(result.ok && toFailoverConfig(result.settings.failover)).toMatchObject({
+    leaseMs,
+    heartbeatMs,
+    streamVetoMs,
+    replicaTimeoutMs,
+  });
+});

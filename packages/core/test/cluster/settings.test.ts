@@ -16,7 +16,7 @@ describe('parseSettings', () => {
     const result = parseSettings({ port: '6000', maxLossBytes: '1.5MB', failover: { leaseMs: '2000' } });
     expect(result).toMatchObject({
       ok: true,
-      settings: { port: 6000, maxLossBytes: 1_572_864, failover: { leaseMs: 2000, heartbeatMs: 250 } },
+      settings: { port: 6000, maxLossBytes: 1_572_864, failover: { leaseMs: 2000, hangTimeoutMs: 1500 } },
     });
   });
 
@@ -27,7 +27,7 @@ describe('parseSettings', () => {
     [{ port: 1.5 }, 'port', 'must be a whole number from 0 to 65535, not 1.5'],
     [{ durability: 'quorm' }, 'durability', 'must be one of quorum, async, not "quorm" (did you mean quorum?)'],
     [{ maxLossBytes: '16 elephants' }, 'maxLossBytes', 'must be a size such as 16MB'],
-    [{ failover: { leaseMs: -1 } }, 'failover.leaseMs', 'must be a whole number from 1 to 86400000, not -1'],
+    [{ failover: { leaseMs: -1 } }, 'failover.leaseMs', 'must be a whole number from 500 to 86400000, not -1'],
     [{ replicas: 2, acks: 3 }, 'acks', 'must not be more than the number of replicas (2)'],
     [
       { postgres: { Synchronous_Commit: 'off' } },

@@ -7,7 +7,7 @@ import type { PostgresProvider } from '../install/provider.ts';
 const TIMEOUT_MS = 10_000;
 
 /**
- * Returns PostgreSQL's error message if PostgreSQL rejects the name or value of one of these settings, or else null.
+ * Returns PostgreSQL's error messages for all settings whose name or value it rejects, or null if there are none.
  * Runs `postgres -C`, which parses all settings and needs no data directory.
  */
 export async function validateSettings(
@@ -18,6 +18,13 @@ export async function validateSettings(
   if (Object.keys(settings).length === 0) return null;
   const { exitCode, stderr } = await showSetting(provider, account, settings, 'port');
   if (exitCode === 0) return null;
+  // PostgreSQL stops at its first error.
+  const errors: string[] = [];
+  for (const entry of Object.keys(settings).length > 1 ? Object.entries(settings) : []) {
+    const error = await validateSettings(provider, account, Object.fromEntries([entry]));
+    if (error !== null) errors.push(error);
+  }
+  if (errors.length > 0) return errors.join('; ');
   const messages = stderr.match(/(?<=(?:FATAL|HINT): {2}).*/g) ?? [];
   return messages.length > 0 ? messages.join(' ').replace(/\.$/, '') : stderr.trim();
 }

@@ -14,7 +14,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { ServerAddress } from '../backend/socket.ts';
-import type { RouterOptions } from '../options.ts';
+import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '../options.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
 import { CatalogConnections } from './catalog-connections.ts';
 import { exchangeClaims } from './claim-exchange.ts';
@@ -98,7 +98,9 @@ export class PoolManager {
   }
 
   #startIdleSweep(): NodeJS.Timeout {
-    return setInterval(() => this.#sweepIdle(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
+    // The sweep also ends connections that are too old, so it runs even if idle ones are kept for ever.
+    const intervalMs = Math.min(this.#options.serverIdleMs, DEFAULT_ROUTER_OPTIONS.serverIdleMs) / 4;
+    return setInterval(() => this.#sweepIdle(), Math.max(100, intervalMs)).unref();
   }
 
   /** Applies changed options. */

@@ -2,11 +2,13 @@
 
 import {
   type ClusterState,
+  findSettingKey,
   getSettingScope,
   type MemberId,
   type MemberReport,
   type PostgresSettings,
   requireFeatures,
+  SETTING_KEYS,
   type SettingChanges,
   type SettingKey,
   type Settings,
@@ -27,7 +29,6 @@ import { withAgreedPolicy } from '../settings/policy.ts';
 import {
   checkAgainstCluster,
   checkDurabilityChange,
-  findSettingKey,
   getSharedValues,
   isDurabilityApplied,
   listTlsModeConflicts,
@@ -92,7 +93,9 @@ export class ClusterSettingsController implements SettingsController {
     const own = Object.entries(changes).flatMap(([name, value]) => {
       // ALTER SYSTEM can store any name with a dot, and `unset` must be able to remove it.
       if (value === null && typeof stored[name] === 'string') return [];
-      const key = findSettingKey(name);
+      // An earlier release may have stored a setting that is gone.
+      const storedKeys = value === null ? Object.keys(getSharedValues(this.#context.state.settings)) : [];
+      const key = findSettingKey(name) ?? storedKeys.find(each => each.toLowerCase() === name.toLowerCase());
       if (key === undefined) rejectMisspelledSetting(name);
       return key === undefined ? [] : [[key, value] as const];
     });
@@ -115,7 +118,8 @@ export class ClusterSettingsController implements SettingsController {
     const { software, processSettings, configuredSettings } = this.#own;
     const keys = Object.keys(changes) as SettingKey[];
     const names = keys.join(', ');
-    const changesDurability = keys.some(key => getSettingScope(key).applies === 'by-command');
+    const scopes = keys.filter(key => SETTING_KEYS.includes(key)).map(getSettingScope);
+    const changesDurability = scopes.some(({ applies }) => applies === 'by-command');
     const running = (): readonly MemberId[] => this.#runningMembers.map(({ id }) => id);
     const update = (state: ClusterState): ClusterState => {
       const next = withAgreedPolicy(withSharedChanges(state, changes, configuredSettings()), processSettings());
@@ -141,8 +145,8 @@ export class ClusterSettingsController implements SettingsController {
     const absent = (context.state.proxies ?? []).filter(name => !changesDurability && !(name in processSettings()));
     return context.buildResult(
       [
-        `Changed ${names} for ${keys.every(key => getSettingScope(key).users === 'routers') ? 'every router' : 'the cluster'}.`,
-        ...(keys.some(key => getSettingScope(key).applies === 'after-restart')
+        `Changed ${names} for ${scopes.length > 0 && scopes.every(({ users }) => users === 'routers') ? 'every router' : 'the cluster'}.`,
+        ...(scopes.some(({ applies }) => applies === 'after-restart')
           ? ['The change waits for a restart of Understudy on each machine.']
           : []),
         ...(changesDurability && context.state.rule?.acks === 0

@@ -1,6 +1,7 @@
 // Builds the options of the agent process of a member.
 
 import type { AgentOptions } from '@understudy/agent';
+import { toFailoverConfig } from '@understudy/core/cluster';
 import type { Credentials } from '@understudy/postgres/client';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import { type ClusterPaths, copiedBinariesDirectory, memberDirectory } from '../cluster-dir/paths.ts';
@@ -45,7 +46,7 @@ export function buildAgentOptions(
       ...sourcePassword,
       ...(application && { initialOwner: application }),
     },
-    failover: settings.failover,
+    failover: toFailoverConfig(settings.failover),
     extraIdleIntervalMs: { primary: 0, replica: 0 },
     postgres: settings.postgres,
     server: buildServerDefaults(settings, membersOnMachine),

@@ -4,9 +4,11 @@ import { isDeepStrictEqual } from 'node:util';
 import {
   type ClusterState,
   DEFAULT_SETTINGS,
+  describeRemovedSettings,
   formatSettingValue,
   getSetting,
   getSettingScope,
+  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -16,7 +18,13 @@ import {
 import type { ProcessSetting, ProcessSettings } from '../api/types.ts';
 import type { SourcedSettings } from './load.ts';
 import { listNamedPolicy } from './policy.ts';
-import { listTlsModeConflicts, POLICY_KEYS, toDurabilityKeys, withSharedSettings } from './shared.ts';
+import {
+  listIgnoredSharedKeys,
+  listTlsModeConflicts,
+  POLICY_KEYS,
+  toDurabilityKeys,
+  withSharedSettings,
+} from './shared.ts';
 
 /** These values may hold a password, and reports pass through etcd. */
 const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres', 'accessRules']);
@@ -65,6 +73,20 @@ export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'p
   readonly actual?: Partial<Record<SettingKey, unknown>>;
 }
 
+/** Returns sentences about the configured and stored values that this release does not use, or null. */
+export function describeIgnoredSettings(
+  sources: SourcedSettings['sources'],
+  state: ClusterState | null,
+): string | null {
+  const removed = REMOVED_SETTING_KEYS.filter(key => sources.has(key));
+  const texts = listIgnoredSharedKeys(state?.settings).map(
+    key => `This release ignores the cluster's value of ${key}. Run \`understudy config unset ${key}\`.`,
+  );
+  if (removed.length > 0)
+    texts.push(`${describeRemovedSettings(removed)}. Remove what the configuration says of that.`);
+  return texts.join(' ') || null;
+}
+
 export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSettings {
   const { role, started, current, state, actual = {} } = inputs;
   const inForce = resolveSettings(started.settings, current.settings, state);
@@ -74,7 +96,7 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     inputs.problem ??
     (conflict
       ? `${conflict} cannot be used with the cluster's tls.mode ${wanted.tls.mode}. Remove it, or run \`understudy config unset tls.mode\`.`
-      : null);
+      : describeIgnoredSettings(current.sources, state));
   const values: Record<string, ProcessSetting> = {};
   for (const key of SETTING_KEYS) {
     const format = (value: unknown): string =>

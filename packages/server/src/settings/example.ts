@@ -1,6 +1,6 @@
 // Generates the commented configuration files that `understudy config example` prints.
 
-import { FAILOVER_PROFILES, getSettingScope, isServiceSetting } from '@understudy/core/cluster';
+import { getSettingScope, isServiceSetting, PROFILE_LEASES_MS } from '@understudy/core/cluster';
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
 type ConfigKind = 'up' | 'member' | 'proxy';
@@ -53,13 +53,8 @@ const PROXY_EXAMPLE = `# Health checks and metrics are on port 8018, or the next
  * Returns an example file with the required settings first, then every other setting with its default, commented out.
  */
 export function formatExampleConfig(kind: ConfigKind): string {
-  const timings = new Map(
-    Object.entries(FAILOVER_PROFILES[kind === 'up' ? 'fast' : 'tolerant']).map(([name, ms]) => [
-      `failover.${name}`,
-      ms,
-    ]),
-  );
-  const all = describeSettings().map(setting => ({ ...setting, default: timings.get(setting.key) ?? setting.default }));
+  const leaseMs = PROFILE_LEASES_MS[kind === 'up' ? 'fast' : 'tolerant'];
+  const all = describeSettings().map(each => (each.key === 'failover.leaseMs' ? { ...each, default: leaseMs } : each));
   if (kind === 'up')
     return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all.filter(({ key }) => !isServiceSetting(key)))}`;
   const isListed = ({ key }: SettingDescription): boolean => {

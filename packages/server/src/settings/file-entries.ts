@@ -1,14 +1,23 @@
 // Lists the settings of a configuration file, and resolves the paths among them.
 
 import { dirname, resolve } from 'node:path';
-import { getSetting, SETTING_KEYS, SETTINGS, type SettingKey, withSettings } from '@understudy/core/cluster';
+import {
+  getSetting,
+  REMOVED_SETTING_KEYS,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+  withSettings,
+} from '@understudy/core/cluster';
 import type { ConfigFile } from './file.ts';
 
 const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive', 'keyFile']);
 
-/** Lists the settings that a file's content has. */
+/** Lists the settings that a file's content has, including those of earlier releases. */
 export function listFileEntries(content: object): (readonly [string, unknown])[] {
-  return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
+  return [...SETTING_KEYS, ...REMOVED_SETTING_KEYS]
+    .map(key => [key, getSetting(content, key)] as const)
+    .filter(([, value]) => value !== undefined);
 }
 
 /** Returns the file's content with its paths resolved against its directory, or against `cwd` if it is a pipe. */
@@ -21,7 +30,7 @@ export function resolveFilePaths({ path, content }: ConfigFile, cwd: string): Re
 }
 
 function isPath(key: string, value: unknown): value is string {
-  if (typeof value !== 'string' || value === '') return false;
+  if (typeof value !== 'string' || value === '' || !Object.hasOwn(SETTINGS, key)) return false;
   const { type } = SETTINGS[key as SettingKey];
   if (type === 'keyFile' && value === 'none') return false;
   return PATH_TYPES.has(type) && !(type === 'archive' && /^none$|^\w+:\/\//.test(value));

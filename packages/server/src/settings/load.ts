@@ -76,7 +76,7 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
     if (value !== undefined) setKey(key, value, 'flag');
   }
   const result = parseSettings(merged);
-  if (!result.ok) throw toSettingsError(result.issues[0]!, sources, file, input.command);
+  if (!result.ok) throw toSettingsError(result.issues, sources, file?.path ?? 'the configuration', input.command);
   const settings = sources.has('data')
     ? result.settings
     : { ...result.settings, data: toProjectPath(result.settings.data) };
@@ -96,30 +96,44 @@ const getNamedFile = ({ configPath, env }: SettingsInput): string | null =>
 const findBaseDirectory = async (input: SettingsInput): Promise<string> =>
   getNamedFile(input) === null ? await findProjectDirectory(input.cwd) : input.cwd;
 
-function toSettingsError(
-  issue: SettingsIssue,
+/** Returns one error that names all issues, so that the operator can correct them before the next start. */
+export function toSettingsError(
+  issues: readonly SettingsIssue[],
   sources: ReadonlyMap<string, SettingSource>,
-  file: ConfigFile | null,
-  command: string,
+  path: string,
+  command?: string,
 ): UnderstudyError {
-  const { key } = issue;
-  const path = file?.path ?? 'the configuration';
-  if (issue.kind === 'unknown-key')
-    return new UnderstudyError('unknown-key', { key, path, hint: didYouMean(key, knownKeys()) });
-  switch (sources.get(key)) {
-    case 'flag':
-      return new UnderstudyError('bad-option', { option: toFlagName(key), why: issue.message, command });
-    case 'environment':
-      return new UnderstudyError('bad-option', { option: toEnvironmentVariableName(key), why: issue.message, command });
-    case 'file':
-    case undefined:
-      return new UnderstudyError('bad-config', { path, why: `${key} ${issue.message}` });
-  }
+  const nameOf = (key: string): string =>
+    sources.get(key) === 'flag'
+      ? toFlagName(key)
+      : sources.get(key) === 'environment'
+        ? toEnvironmentVariableName(key)
+        : key;
+  const [issue] = issues;
+  if (issues.length === 1 && issue?.kind === 'unknown-key')
+    return new UnderstudyError('unknown-key', { key: issue.key, path, hint: suggestKey(issue.key) });
+  if (issues.length === 1 && issue?.kind === 'bad-value' && command !== undefined && nameOf(issue.key) !== issue.key)
+    return new UnderstudyError('bad-option', { option: nameOf(issue.key), why: issue.message, command });
+  const sentences = issues.map(each =>
+    each.kind === 'unknown-key'
+      ? `${each.key} is unknown.${suggestKey(each.key)}`
+      : `${nameOf(each.key)} ${each.message}.`,
+  );
+  const why =
+    sentences.length === 1 ? sentences[0]! : `it has ${sentences.length} errors.\n- ${sentences.join('\n- ')}`;
+  return new UnderstudyError('bad-config', { path, why: why.replace(/[.?]$/, '') });
 }
 
-/** The keys of all settings, and the names of their groups. */
-export function knownKeys(): ReadonlySet<string> {
-  return new Set(SETTING_KEYS.flatMap(key => [key, ...key.split('.', 1)]));
+function suggestKey(key: string): string {
+  const known = new Set(SETTING_KEYS.flatMap(each => [each, ...each.split('.', 1)]));
+  if (known.has(key) || key.startsWith('postgres.'))
+    return ` Write ${key.slice(key.indexOf('.') + 1)} inside the group ${key.split('.', 1)[0]}.`;
+  const inGroup = SETTING_KEYS.find(each => each.endsWith(`.${key}`));
+  if (inGroup !== undefined) return ` Did you mean ${inGroup}?`;
+  return (
+    didYouMean(key, known) ||
+    (/^[a-z]+(_[a-z]+)+$/.test(key) ? " PostgreSQL's settings go inside the group postgres." : '')
+  );
 }
 
 /** Picks the settings' flags from a command's options, which name --tls-cert `tlsCert`. */

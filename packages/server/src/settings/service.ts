@@ -3,7 +3,7 @@
 
 import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
-import { didYouMean, getSetting, type Settings, UnderstudyError, withSettings } from '@understudy/core/cluster';
+import { getSetting, type Settings, UnderstudyError, withSettings } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { assertUsableCertificate, type TlsFilePaths } from '@understudy/postgres/client';
 import { parseAccessRules } from '@understudy/postgres/config';
@@ -13,7 +13,7 @@ import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
 import { listFileEntries, resolveFilePaths } from './file-entries.ts';
-import { knownKeys, type SettingSource, type SourcedSettings } from './load.ts';
+import { type SettingSource, type SourcedSettings, toSettingsError } from './load.ts';
 
 /** Returns how long a request waits for one etcd node. A second node can then be tried within the lease. */
 export const getEtcdAttemptTimeoutMs = ({ failover }: Settings): number => Math.ceil(failover.leaseMs / 2);
@@ -70,7 +70,9 @@ export async function loadServiceSettings(
   const fromEnvironment = [...settingsFromEnvironment(env)];
   const sources = new Map<string, SettingSource>(listFileEntries(file.content).map(([key]) => [key, 'file']));
   for (const [key] of fromEnvironment) sources.set(key, 'environment');
-  const settings = parseServiceSettings(withSettings(resolveFilePaths(file, cwd), fromEnvironment), file.path);
+  const result = parseSettings(withSettings(resolveFilePaths(file, cwd), fromEnvironment), 'tolerant');
+  if (!result.ok) throw toSettingsError(result.issues, sources, file.path);
+  const { settings } = result;
   const conflict = findConflict(settings);
   if (conflict !== null) refuse(conflict);
   const { etcd, machineTls, application, restore, statefulSets } = settings;
@@ -166,15 +168,6 @@ export async function readTlsFiles({ ca, cert, key }: TlsFiles): Promise<TlsFile
 /** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
 export async function readEtcdTlsFiles({ ca, cert, key }: EtcdTlsFiles): Promise<EtcdTls> {
   return { ca: await readReferencedFile(ca), cert: await readOptionalFile(cert), key: await readOptionalFile(key) };
-}
-
-function parseServiceSettings(content: Record<string, unknown>, file: string): Settings {
-  const result = parseSettings(content, 'tolerant');
-  if (result.ok) return result.settings;
-  const issue = result.issues[0]!;
-  if (issue.kind === 'bad-value')
-    throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.message}` });
-  throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, knownKeys()) });
 }
 
 async function readOptionalFile(file: string | null): Promise<string | null> {

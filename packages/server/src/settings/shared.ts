@@ -2,16 +2,18 @@
 
 import {
   type ClusterState,
-  DEFAULT_FAILOVER_CONFIG,
   type DurabilitySettings,
-  FAILOVER_PROFILES,
+  describeRemovedSettings,
   findClosestName,
+  findMisplacedSetting,
   formatSettingValue,
   getSetting,
   getSettingScope,
   isServiceSetting,
   type MemberId,
+  PROFILE_LEASES_MS,
   pluralize,
+  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingChanges,
@@ -48,10 +50,6 @@ function refuse(why: string): never {
   throw new UnderstudyError('bad-setting', { why });
 }
 
-/** Ignores case, as PostgreSQL does for its own settings. */
-export const findSettingKey = (name: string): SettingKey | undefined =>
-  SETTING_KEYS.find(key => key.toLowerCase() === name.toLowerCase());
-
 /**
  * Throws `bad-setting` if a name with a dot looks like one of Understudy's. PostgreSQL would accept it as the setting
  * of an application, such as `app.tenant`.
@@ -59,6 +57,10 @@ export const findSettingKey = (name: string): SettingKey | undefined =>
 export function rejectMisspelledSetting(name: string): void {
   const [group = '', leaf] = name.split('.');
   if (leaf === undefined) return;
+  const removed = REMOVED_SETTING_KEYS.filter(key => key.toLowerCase() === name.toLowerCase());
+  if (removed.length > 0) refuse(describeRemovedSettings(removed));
+  const misplaced = findMisplacedSetting(name.toLowerCase());
+  if (misplaced !== null) refuse(`${name} ${misplaced}`);
   // An application may well have a group such as `application`.
   const keys = SETTING_KEYS.filter(key => !isServiceSetting(key));
   const closest = findClosestName(name, keys);
@@ -87,17 +89,20 @@ export const toDurabilityKeys = ({
 export function withSharedSettings(settings: Settings, shared: ClusterState['settings']): Settings {
   const stored = getSharedValues(shared);
   const values = Object.entries(stored).flatMap(([key, text]) => {
-    const value = Object.hasOwn(SETTINGS, key) ? parseSetting(key as SettingKey, text).value : undefined;
+    const value = parseStored(key, text);
     return value === undefined ? [] : [[key, value] as const];
   });
   const profile = stored['failover.profile'];
   if (profile !== 'fast' && profile !== 'tolerant') return withSettings(settings, values);
-  const { leaseMs, streamVetoMs, replicaTimeoutMs } = { ...DEFAULT_FAILOVER_CONFIG, ...FAILOVER_PROFILES[profile] };
-  return withSettings(
-    { ...settings, failover: { ...settings.failover, leaseMs, streamVetoMs, replicaTimeoutMs } },
-    values,
-  );
+  return withSettings(settings, [['failover.leaseMs', PROFILE_LEASES_MS[profile]], ...values]);
 }
+
+/** Returns the stored keys that `withSharedSettings` leaves out, because this release lacks the name or the value. */
+export const listIgnoredSharedKeys = (shared: ClusterState['settings']): readonly string[] =>
+  Object.entries(getSharedValues(shared)).flatMap(([key, text]) => (parseStored(key, text) === undefined ? key : []));
+
+const parseStored = (key: string, text: string): unknown =>
+  Object.hasOwn(SETTINGS, key) ? parseSetting(key as SettingKey, text).value : undefined;
 
 /** Returns the state's durability with the configured values of `keys`, except for those that `config set` has made. */
 export function configureDurability(
@@ -110,7 +115,7 @@ export function configureDurability(
   return { ...state.durability, ...durabilityFromSettings(withSharedSettings(settings, state.settings)) };
 }
 
-/** Stores the changes, whose names must be keys. A reset returns to the value of `configured`. Throws `bad-setting`. */
+/** Stores the changes, whose names must be keys or stored names. A reset returns to the value of `configured`. Throws `bad-setting`. */
 export function withSharedChanges(state: ClusterState, changes: SettingChanges, configured: Settings): ClusterState {
   const { version = 0, values: before = {}, adopted: kept = {} } = state.settings ?? {};
   // A reset ends the value of `config set`, or else the one that was taken from the files.
@@ -127,6 +132,7 @@ export function withSharedChanges(state: ClusterState, changes: SettingChanges, 
 }
 
 function checkChange(key: SettingKey, text: string | null, stored: SettingChanges): string | null {
+  if (!Object.hasOwn(SETTINGS, key)) return null;
   const { isShared, applies } = getSettingScope(key);
   if (key === 'replicas')
     refuse('`understudy replica add` and `understudy replica remove` change the number of replicas');
@@ -190,7 +196,7 @@ const RESERVED_CONNECTIONS = 3;
  */
 export function checkAgainstCluster(
   keys: readonly string[],
-  { proxy, routing, failover }: Settings,
+  { proxy, routing }: Settings,
   { members }: ClusterState,
   maxConnections: number,
 ): void {
@@ -205,8 +211,6 @@ export function checkAgainstCluster(
   }
   const unknown = Object.values(routing.roleReplicas).find(id => !members[id]);
   if (keys.includes('routing.roleReplicas') && unknown !== undefined) refuse(`there is no member ${unknown}`);
-  if (keys.some(key => key.startsWith('failover.')) && failover.leaseMs < 2 * failover.heartbeatMs)
-    refuse('failover.leaseMs must be at least twice failover.heartbeatMs');
 }
 
 /** True once the primary's agent has made commits wait as the durability says. */

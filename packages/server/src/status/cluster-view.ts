@@ -1,7 +1,13 @@
 // Collects the members' reports in a supervisor or member service, and derives the topology and the status document
 // from them.
 
-import type { MemberId, MemberReport, Settings, UnsavedEvent } from '@understudy/core/cluster';
+import {
+  type MemberId,
+  type MemberReport,
+  type Settings,
+  toFailoverConfig,
+  type UnsavedEvent,
+} from '@understudy/core/cluster';
 import {
   buildTopology,
   decideUnusedReplicasWarning,
@@ -37,7 +43,7 @@ export class ClusterView {
   constructor(store: StoreWithCurrentState, settings: Settings) {
     this.#store = store;
     this.#unreachableAfterMs = unreachableAfterMs(settings);
-    this.#replicaTimeoutMs = settings.failover.replicaTimeoutMs;
+    this.#replicaTimeoutMs = toFailoverConfig(settings.failover).replicaTimeoutMs;
   }
 
   recordReport(report: MemberReport): void {

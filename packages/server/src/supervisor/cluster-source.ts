@@ -1,6 +1,6 @@
 // Connects a proxy to a cluster on several machines: the topology comes from etcd, and the router's report goes there.
 
-import { FEATURES, requireFeatures } from '@understudy/core/cluster';
+import { FEATURES, requireFeatures, toFailoverConfig } from '@understudy/core/cluster';
 import { parseAddress } from '@understudy/core/routing';
 import { ensureIgnoredByGit, sleep } from '@understudy/os';
 import { EtcdStore } from '@understudy/store/etcd';
@@ -105,7 +105,13 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
 
   return {
     store,
-    topology: { kind: 'store', store, failover: settings.failover, viewTtlMs, membersDirectory: null },
+    topology: {
+      kind: 'store',
+      store,
+      failover: toFailoverConfig(settings.failover),
+      viewTtlMs,
+      membersDirectory: null,
+    },
     serverHosts: [...Object.values(store.current.state.members), ...etcd.endpoints.map(url => parseAddress(url))].map(
       ({ host }) => host,
     ),

@@ -2,7 +2,13 @@
 // does this work, because it replaces the agents' programs and data. A restarted supervisor repeats the current step.
 
 import { join } from 'node:path';
-import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  type MajorUpgrade,
+  type MemberId,
+  type PostgresSettings,
+  toFailoverConfig,
+} from '@understudy/core/cluster';
 import {
   answerRollbackCheck,
   clearUpgradeFailure,
@@ -190,7 +196,7 @@ export class MajorUpgradeRunner {
   }
 
   async #supervise(step: Step): Promise<void> {
-    const { failover } = this.#machine.settings;
+    const failover = toFailoverConfig(this.#machine.settings.failover);
     const beganAtMs = monotonicMs();
     const seenAtMs = new Map<MemberId, number>();
     while (!step.signal.aborted) {
@@ -261,7 +267,8 @@ export class MajorUpgradeRunner {
       case 'cancelled':
         await this.#resume(step, upgrade.from, discardConvertedData);
         // The replicas delay a failover until the primary has completed this step.
-        if (ids[0] === primary) await this.#awaitOpenPrimary(step, this.#machine.settings.failover.replicaTimeoutMs);
+        if (ids[0] === primary)
+          await this.#awaitOpenPrimary(step, toFailoverConfig(this.#machine.settings.failover).replicaTimeoutMs);
         break;
       case 'roll-back':
         return await this.#rollBack(step);
@@ -344,7 +351,7 @@ export class MajorUpgradeRunner {
     this.#heartbeat = setInterval(() => {
       const report = { ...last, ...busy, sequence: ++sequence, openTerm: null, postmasterPid: null };
       store.publishReport(report).catch(() => undefined);
-    }, settings.failover.heartbeatMs);
+    }, toFailoverConfig(settings.failover).heartbeatMs);
   }
 
   /** Switches to the programs of `major`, and lets each member's agent start once `prepare` has dealt with its data. */

@@ -1,7 +1,7 @@
 // `understudy proxy`: the router service as a program of its own, with an HTTP API.
 
 import { once } from 'node:events';
-import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { type Settings, toTimerMs, UnderstudyError } from '@understudy/core/cluster';
 import { formatAddress } from '@understudy/core/routing';
 import { ActivityService } from '@understudy/proxy/activity';
 import { createProxyApi, type ProxyFacade } from '../api/proxy-api.ts';
@@ -101,7 +101,7 @@ export async function runProxy(
     }));
     const ended = new AbortController();
     defer(() => ended.abort());
-    defer(() => started.stop(started.config.settings.proxy.drainTimeoutMs));
+    defer(() => started.stop(toTimerMs(started.config.settings.proxy.drainTimeoutMs)));
     reloadOnSignalOrFileChange(config.configPath, stopSignal, cause => void started.reload(cause));
     await started.process.listening;
     const where =

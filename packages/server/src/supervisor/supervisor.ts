@@ -11,6 +11,7 @@ import {
   type MemberSpec,
   type SoftwareList,
   type StoreListener,
+  toFailoverConfig,
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
@@ -516,7 +517,7 @@ export class Supervisor {
         logDirectory: paths.log,
         agent: {
           ...agentOptions(spec, this.#options.provider),
-          failover: this.#options.settings.failover,
+          failover: toFailoverConfig(this.#options.settings.failover),
           postgres: this.#postgresReloader.current,
         },
         onEvent: event => this.#emit(event),
@@ -597,7 +598,7 @@ export class Supervisor {
         topology: {
           kind: 'store',
           store,
-          failover: settings.failover,
+          failover: toFailoverConfig(settings.failover),
           viewTtlMs: null,
           membersDirectory: paths.members,
         },

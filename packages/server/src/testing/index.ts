@@ -115,7 +115,6 @@ const OPTION_NAMES = ['replicas', 'user', 'password', 'database', 'init', 'consi
 const FAILOVER_DEFAULTS = {
   leaseMs: 4000,
   hangTimeoutMs: 10_000,
-  streamVetoMs: 4000,
   electionTimeoutMs: 6000,
   flapBlockMs: 1,
 };

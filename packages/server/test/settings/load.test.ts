@@ -41,7 +41,7 @@ describe('loadSettings', () => {
         env: {
           UNDERSTUDY_PORT: '2222',
           UNDERSTUDY_HTTP_PORT: '4444',
-          UNDERSTUDY_FAILOVER_HEARTBEAT_MS: '100',
+          UNDERSTUDY_FAILOVER_FLAP_BLOCK_MS: '100',
           PATH: '/bin',
         },
         flags: { port: '5555', provider: undefined },
@@ -51,7 +51,7 @@ describe('loadSettings', () => {
       port: 5555,
       httpPort: 4444,
       replicas: 3,
-      failover: { leaseMs: 900, heartbeatMs: 100 },
+      failover: { leaseMs: 900, flapBlockMs: 100 },
     });
     expect([loaded.sources.get('port'), loaded.sources.get('httpPort'), loaded.sources.get('replicas')]).toEqual([
       'flag',
@@ -88,6 +88,32 @@ describe('loadSettings', () => {
       'Did you mean UNDERSTUDY_REPLICAS?',
     );
   });
+
+  it('names all refused settings together', async () => {
+    const text =
+      'replica: 3\nwork_mem: 8MB\npoolSize: 1\nproxy.lanes: off\nport: x\npostgres: { wal_level: replica, hot_standby: on }\n';
+    const { message } = await errorOf({ cwd: directoryWith(text), env: { UNDERSTUDY_ACKS: '0' } });
+    for (const part of [
+      'it has 8 errors',
+      'replica is unknown. Did you mean replicas?',
+      "work_mem is unknown. PostgreSQL's settings go inside the group postgres.",
+      'poolSize is unknown. Did you mean proxy.poolSize?',
+      'proxy.lanes is unknown. Write lanes inside the group proxy',
+      'port must be',
+      'UNDERSTUDY_ACKS must be',
+      'postgres.wal_level is set by',
+      'postgres.hot_standby is set by',
+    ])
+      expect(message).toContain(part);
+  });
+
+  it.each([
+    ['postgres.work_mem', "the setting's name is work_mem"],
+    ['proxy.poolSize', 'proxy.poolSize belongs outside `postgres`'],
+    ['understudy.max_lag_ms', "the cluster's setting is routing.maxLagMs"],
+  ])("G19: refuses %s among PostgreSQL's settings, where it would do nothing", async (name, advice) =>
+    expect((await errorOf({ cwd: directoryWith(`postgres: { ${name}: 1 }`) })).message).toContain(advice),
+  );
 
   it('refuses a file that is missing, not YAML, or not a map', async () => {
     expect((await errorOf({ configPath: 'nowhere.yaml' })).code).toBe('bad-config');

@@ -110,13 +110,20 @@ test.each([
   expect([values['tls.mode']?.value, problem]).toEqual([inForce, conflict && expect.stringContaining(conflict)]);
 });
 
+test('G19: a stored value that this release does not use is reported until it is reset', () => {
+  const values = { 'failover.heartbeatMs': '100', 'failover.leaseMs': '499' };
+  const state = { ...STATE, settings: { version: 1, values } };
+  expect(report('members', {}, state).problem).toMatch(/unset failover.heartbeatMs.*unset failover.leaseMs/);
+  const resets = { 'failover.heartbeatMs': null, 'failover.leaseMs': null };
+  expect(report('members', {}, withSharedChanges(state, resets, DEFAULT_SETTINGS)).problem).toBeNull();
+});
+
 test('a value that cannot work in this cluster is refused', () => {
   const set = (key: string, value: unknown) => () =>
     checkAgainstCluster([key], withSettings(DEFAULT_SETTINGS, [[key, value]]), STATE, 200);
   expect(set('proxy.maxServerConnections', 197)).not.toThrow();
   expect(set('proxy.maxServerConnections', 198)).toThrow('max_connections');
   expect(set('routing.roleReplicas', { reports: 'n9' })).toThrow('no member n9');
-  expect(set('failover.leaseMs', 499)).toThrow('twice');
   expect(() => check({ acksFrom: 'other-zones' }, 'n1 n2 n3')).toThrow('two zones');
 });
 

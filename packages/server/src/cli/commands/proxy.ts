@@ -80,7 +80,7 @@ async function runForExternalServers(
   const config = { ...loadedSettings, ...(await readCredentials()), source: servers.source };
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
-  const service = createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy');
+  const service = createServiceContext(context, { ...config, name: `${host}:${port}` }, 'proxy');
   const proxy = {
     name: null,
     settings: { ...config.settings, port },

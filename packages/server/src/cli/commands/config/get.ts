@@ -1,7 +1,13 @@
 // `understudy config get`: prints one setting wherever it is used, or the settings that were made for the cluster.
 
-import { didYouMean, EXIT_CODES, type ExitCode, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
-import { findSettingKey } from '../../../settings/shared.ts';
+import {
+  didYouMean,
+  EXIT_CODES,
+  type ExitCode,
+  findSettingKey,
+  SETTING_KEYS,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { connectToClusterOrProxy } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import {
