@@ -6,6 +6,9 @@ import { toCustomerNetwork } from './addresses.ts';
 
 type Limits = Pick<ProxyOptions, 'maxClients' | 'loginTimeoutMs'>;
 
+/** Under a small `maxClients`, logins that arrive together must still be admitted, or get 53300. */
+export const MIN_PENDING_SOCKETS = 100;
+
 /** Destroys each socket that is still pending after `loginTimeoutMs`, or whose place a newer connection needs. */
 export class PendingSockets {
   readonly #limits: Limits;
@@ -17,9 +20,9 @@ export class PendingSockets {
     this.#limits = limits;
   }
 
-  /** If `maxClients` sockets are pending, destroys the oldest one of the address that has the most. */
+  /** If too many sockets are pending, destroys the oldest one of the address that has the most. */
   makeRoom(): void {
-    if (this.#removers.size < this.#limits.maxClients) return;
+    if (this.#removers.size < Math.max(this.#limits.maxClients, MIN_PENDING_SOCKETS)) return;
     const [oldest] = [...this.#byNetwork.values()].reduce((most, each) => (each.size > most.size ? each : most));
     this.remove(oldest!.destroy());
   }

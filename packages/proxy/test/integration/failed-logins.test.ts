@@ -25,6 +25,7 @@ import {
 import { byTier } from '../../../../test/support/tier.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import { createCertificateAuthority, issueRouterCertificate } from '../../../server/src/certificates/authority.ts';
+import { MIN_PENDING_SOCKETS } from '../../src/auth/pending-sockets.ts';
 
 const isLinux = process.platform === 'linux';
 const LOGINS = byTier({ quick: 200, full: 2000 });
@@ -187,8 +188,8 @@ test.runIf(isLinux)(
 test.runIf(isLinux)("one address's silent connections do not push out the login of another", async () => {
   const { port, open } = await startProxy(5);
   const slow = new WireClient(await open(false, '127.0.0.2'));
-  for (let i = 0; i < 25; i++) await open(false).then(scram(0));
-  await expect.poll(() => countSockets(port), POLL).toBe(1 + 5);
+  for (let i = 0; i < MIN_PENDING_SOCKETS + 20; i++) await open(false).then(scram(0));
+  await expect.poll(() => countSockets(port), POLL).toBe(1 + MIN_PENDING_SOCKETS);
   slow.send(startup());
   await slow.authenticate('pw');
 });

@@ -15,6 +15,7 @@ import {
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+import { MIN_PENDING_SOCKETS } from '../../src/auth/pending-sockets.ts';
 import { ProxyServer } from '../../src/proxy-server.ts';
 
 // Each limit gets its own proxy. On a slow machine it would otherwise trigger in the tests of the other limits.
@@ -173,12 +174,12 @@ describe('limits of the proxy', () => {
   test('connections that never log in do not block other clients', async () => {
     const small = await startExtraProxy(fixture, { maxClients: 6, loginTimeoutMs: 3_600_000 });
     const silent: Socket[] = [];
-    for (let i = 0; i < 30; i++) silent.push((await WireClient.raw(small.port)).socket);
+    for (let i = 0; i < MIN_PENDING_SOCKETS + 24; i++) silent.push((await WireClient.raw(small.port)).socket);
     const c = await login(small);
     await c.end();
     await until(
       'the connections over the limit are closed',
-      async () => silent.filter(socket => !socket.destroyed).length <= 6,
+      async () => silent.filter(socket => !socket.destroyed).length <= MIN_PENDING_SOCKETS,
     );
     for (const socket of silent) socket.destroy();
   });
