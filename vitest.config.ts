@@ -11,7 +11,7 @@ const SLOW = '**/*.slow.test.ts';
 const SERIAL = [
   'test/e2e/failover/{failover,second-failure,pgbench,stalled-disks,etcd-outages}{,.slow}.test.ts',
   'test/e2e/failover/no-harm.slow.test.ts',
-  'test/{chaos,consistency,forms,machines}/*.test.ts',
+  'test/{chaos,consistency,forms,machines,settings}/*.test.ts',
   'test/network/jitter.slow.test.ts',
 ];
 

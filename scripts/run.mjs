@@ -63,6 +63,7 @@ const PROGRAMS = {
     rolling: ['test/machines/rolling.ts', 'a rolling upgrade from another revision and back, beside writers'],
     scanner: ['test/regress/scanner.ts', "the names found without the parser, on PostgreSQL's regression SQL"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
+    settings: ['test/settings/main.ts', 'each timing and limit at both ends of its range, beside clients and reloads'],
     soak: ['test/forms/main.ts', 'each form through ordinary events, under light traffic, for 45 minutes'],
     suites: ['test/suites/main.ts', 'the test suites of drivers, ORMs and extensions, directly and through the router'],
     twin: ['test/twin/main.ts', 'random sessions through the router and on a plain server, compared'],

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { DEFAULT_FAILOVER_CONFIG, findClosestName, formatBytes, parseBytes } from '../../src/cluster/index.ts';
+import { DEFAULT_SETTINGS, findClosestName, formatBytes, parseBytes } from '../../src/cluster/index.ts';
 import { describeSettings, parseSettings } from '../../src/schemas/index.ts';
 
 describe('parseSettings', () => {
@@ -9,7 +9,7 @@ describe('parseSettings', () => {
       ok: true,
       settings: { cluster: 'main', port: 5432, httpPort: 8008, replicas: 2, durability: 'quorum' },
     });
-    expect(result.ok && result.settings.failover).toEqual({ ...DEFAULT_FAILOVER_CONFIG, profile: 'auto' });
+    expect(result.ok && result.settings.failover).toEqual(DEFAULT_SETTINGS.failover);
   });
 
   it('reads numbers and sizes written as text', () => {
