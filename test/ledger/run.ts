@@ -75,14 +75,17 @@ function begin(participant: Participant, token = createToken()): Attempt {
 }
 
 /** Returns no attempt if the write has no request with this index. */
-async function hold(participant: Participant, index: number): Promise<Attempt[]> {
+async function hold(participant: Participant, index: number, deadConnections = 0): Promise<Attempt[]> {
   const token = createToken();
   const holding = participant.relay.hold(index, token);
   const attempt = begin(participant, token);
   const held = await Promise.race([holding, attempt.outcome]);
   if (typeof held !== 'string') return [{ ...attempt, held }];
+  const hasSentNothing = participant.relay.transcript.length === 0;
   participant.relay.reset();
   if (held === COMMITTED && index > 0) return [];
+  // A stack's thread that has served no request since an earlier fault still has the connection that was closed then.
+  if (hasSentNothing && deadConnections < WARM_UP_WRITES) return await hold(participant, index, deadConnections + 1);
   throw new Error(`${participant.writer.name} ended before request ${index}: ${held}`);
 }
 
