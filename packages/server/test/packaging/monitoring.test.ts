@@ -26,6 +26,7 @@ const SERIES = new Map(
 interface Dashboard {
   readonly panels: readonly {
     readonly title: string;
+    readonly type: string;
     readonly targets: readonly { readonly expr: string; readonly legendFormat: string }[];
   }[];
 }
@@ -51,6 +52,12 @@ describe('the monitoring files use only exported metrics and labels', () => {
       const labels = [...(selector ?? '').matchAll(/(\w+)(?:=|!=|=~|!~)"/g)].map(([, label]) => label!);
       for (const label of labels) expect([...SERIES.get(name!)!, ...SCRAPED]).toContain(label);
     }
+  });
+
+  test('a panel without a time axis asks only for the present', () => {
+    const { panels } = JSON.parse(read('grafana.json')) as Dashboard;
+    for (const { title, targets } of panels.filter(({ type }) => type !== 'timeseries'))
+      for (const target of targets) expect(target, title).toMatchObject({ instant: true, range: false });
   });
 
   test('every alert has a summary, a description and a runbook entry', () => {
