@@ -218,8 +218,10 @@ export const messageTooLargeError = (bytes: number, limitBytes: number): RouterF
     `The router accepts messages of up to ${limitBytes} bytes.`,
     'Split the statement, or use COPY.',
   );
-export const queryCanceledError = (): RouterFailure =>
-  new RouterFailure({ severity: 'ERROR', code: '57014', message: 'canceling statement due to user request' });
+/** Who cancels a statement, in the words of PostgreSQL's message (ProcessInterrupts in postgres.c). */
+export type CancelCause = 'user request' | 'statement timeout';
+export const queryCanceledError = (cause: CancelCause): RouterFailure =>
+  new RouterFailure({ severity: 'ERROR', code: '57014', message: `canceling statement due to ${cause}` });
 
 /**
  * The transaction certainly did not commit, and could not continue on another server for this `reason`. SQLSTATE 40001

@@ -26,6 +26,7 @@ export function matchesFilter(session: SessionActivity, filter: ClientFilter): b
     (database === undefined || database === session.database) &&
     (idleForMs === undefined || (state.startsWith('idle') && stateAgeMs >= idleForMs)) &&
     (!filter.inTransaction || transactionAgeMs !== null || state.startsWith('idle in')) &&
+    (!filter.routed || session.worker !== null) &&
     (!filter.pinned || session.pins.length > 0) &&
     (!filter.blocking || (headsLockQueue(session) && (transactionAgeMs ?? stateAgeMs) >= MIN_BLOCKING_AGE_MS))
   );

@@ -61,6 +61,8 @@ export interface ClientFilter {
   readonly idleForMs?: number | undefined;
   readonly inTransaction?: true | undefined;
   readonly pinned?: true | undefined;
+  /** A client of a router, as opposed to a direct connection to a server. */
+  readonly routed?: true | undefined;
   /** At the head of a lock queue, in a transaction or state that is at least a second old. */
   readonly blocking?: true | undefined;
 }

@@ -9,7 +9,12 @@ export const SETTINGS_TABLE = {
     scope: 'start',
     description: 'Directory that holds the whole cluster.',
   },
-  host: { type: 'host', default: '127.0.0.1', scope: 'start', description: 'Address on which the router listens.' },
+  host: {
+    type: 'host',
+    default: '127.0.0.1',
+    scope: 'start',
+    description: 'Address on which the router listens. `*` means 0.0.0.0.',
+  },
   port: {
     type: { min: 0, max: 65_535 },
     default: 5432,
@@ -46,7 +51,8 @@ export const SETTINGS_TABLE = {
     type: 'path',
     default: null,
     scope: 'routerStart',
-    description: 'Directory in which the router also listens on a Unix socket, such as /tmp.',
+    description:
+      'Directory in which the router also listens on a Unix socket, such as /tmp. As in PostgreSQL, the socket has no TLS, even with `tls.mode: require`.',
   },
   replicas: {
     type: { min: 0, max: 15 },

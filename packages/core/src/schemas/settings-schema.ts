@@ -150,7 +150,10 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   password: z
     .string('must be text, in quotes if it looks like a number')
     .regex(/^[^\p{Cc}]{1,1000}$/u, 'must be 1 to 1000 characters on one line'),
-  host: text('a host name or an address').max(253, 'is too long'),
+  host: text('a host name or an address')
+    .max(253, 'is too long')
+    .refine(host => !host.includes(','), 'must be one address, or * for all')
+    .transform(host => (host === '*' ? '0.0.0.0' : host)),
   locale: z
     .string('must be the name of a locale')
     .regex(/^(C|POSIX|[\w-]+\.utf-?8(@\w+)?)$/i, 'must be C or a UTF-8 locale such as en_US.UTF-8'),
@@ -278,8 +281,8 @@ function* listSettingsConflicts(settings: Settings): Iterable<SettingsIssue> {
     yield issue(cert === null ? 'tls.cert' : 'tls.key', 'is missing: certificate and key go together');
   if (mode === 'off' && (cert !== null || clientCa !== null))
     yield issue('tls.mode', 'cannot be off if there is a certificate');
-  if (settings.socketDir !== null && (mode === 'require' || clientCa !== null))
-    yield issue('socketDir', 'cannot be used if clients need TLS, which a Unix socket does not have');
+  if (settings.socketDir !== null && clientCa !== null)
+    yield issue('socketDir', 'cannot be used with tls.clientCa, because a Unix socket has no client certificates');
   const { fetchBackup, fetchWal } = settings.repository;
   if ((fetchBackup === null) !== (fetchWal === null))
     yield issue(

@@ -146,7 +146,10 @@ describe('limits of the proxy', () => {
     const c = await login(withTimeout);
     c.send(frontend.encodeQuery('select pg_sleep(60)'));
     const error = (await c.untilReady()).find(m => m.type === 'E');
-    expect(error && readErrorFields(error.frame).code).toBe('57014');
+    expect(error && readErrorFields(error.frame)).toMatchObject({
+      code: '57014',
+      message: 'canceling statement due to statement timeout',
+    });
     await withTimeout.proxy.reload(testProxyOptions({}));
     c.send(frontend.encodeQuery('select 1'));
     expect((await c.untilReady()).map(m => m.type).join('')).toBe('TDCZ');

@@ -1,7 +1,12 @@
 // Enforces the idle, idle-in-transaction and query timeouts of clients.
 
 import { performance } from 'node:perf_hooks';
-import { idleInTransactionTimeoutError, idleSessionTimeoutError, type RouterFailure } from '../errors.ts';
+import {
+  type CancelCause,
+  idleInTransactionTimeoutError,
+  idleSessionTimeoutError,
+  type RouterFailure,
+} from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 
 /** A client's current state: idle, idle in a transaction, or waiting for a response. */
@@ -15,7 +20,7 @@ export interface ClientWithTimeouts {
    */
   readonly requestCount: number;
   fail(failure: RouterFailure): void;
-  cancel(): Promise<void>;
+  cancel(cause: CancelCause): Promise<void>;
 }
 
 type TimeoutOptions = Pick<RouterOptions, 'idleTimeoutMs' | 'idleInTransactionTimeoutMs' | 'queryTimeoutMs'>;
@@ -97,7 +102,7 @@ function enforceTimeout(client: ClientWithTimeouts, activity: ClientActivity): v
       client.fail(idleInTransactionTimeoutError());
       return;
     case 'active':
-      void client.cancel().catch(() => undefined);
+      void client.cancel('statement timeout').catch(() => undefined);
       return;
     default:
       activity satisfies never;

@@ -8,6 +8,7 @@ import {
   BackendMessageType,
   backend,
   type ErrorFields,
+  encodeErrorResponse,
   FrontendMessageType,
   frontend,
   ProtocolError,
@@ -24,7 +25,7 @@ import {
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
 import { sameBytes } from '../backend/statement-description.ts';
-import { commitNotReplicatedError, RouterFailure } from '../errors.ts';
+import { commitNotReplicatedError, queryCanceledError, RouterFailure } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { addConsoleHint, UNDEFINED_OBJECT } from '../requests/console-hints.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -311,10 +312,14 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.#sendWithheld(entry);
     entry.responseStarted = true;
     if (entry.digest !== null) addErrorToDigest(entry.digest, chunk, start, end);
+    const { cancelCause } = entry.request.progress;
     const rewritten =
-      fields.code === UNDEFINED_OBJECT
-        ? addConsoleHint(fields, entry.request)
-        : restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
+      // The server takes the router's cancel request for a user's.
+      fields.code === QUERY_CANCELED && cancelCause === 'statement timeout'
+        ? encodeErrorResponse({ ...fields, message: queryCanceledError(cancelCause).message })
+        : fields.code === UNDEFINED_OBJECT
+          ? addConsoleHint(fields, entry.request)
+          : restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
     if (rewritten === null) this.#client.addRange(chunk, start, end);
     else this.#client.add(rewritten);
   }

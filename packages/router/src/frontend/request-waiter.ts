@@ -74,7 +74,7 @@ export class RequestWaiter {
     const cancel = (): void => {
       isCancelled = true;
       this.#cancel = null;
-      this.blockOn(this.abortStatement(request, queryCanceledError()));
+      this.blockOn(this.abortStatement(request, queryCanceledError(request.progress.cancelCause)));
     };
     const finish = (outcome: unknown): void => {
       if (isCancelled) return;
@@ -162,7 +162,7 @@ export class RequestWaiter {
   awaitOrFailOnCancel<T>(request: ClientRequest, work: Promise<T>, abort: () => void): Promise<T> {
     return this.awaitOrInterruptOnCancel(work, () => {
       abort();
-      this.failStatement(request, queryCanceledError());
+      this.failStatement(request, queryCanceledError(request.progress.cancelCause));
     });
   }
 

@@ -8,7 +8,7 @@ import {
   type SessionEffect,
   type SqlClassifier,
 } from '@understudy/sql';
-import { queryCanceledError, type RouterFailure, tooManyResetsError } from '../errors.ts';
+import { type CancelCause, queryCanceledError, type RouterFailure, tooManyResetsError } from '../errors.ts';
 
 /** The size of a step. A shorter text needs no scan. */
 export const SCAN_STEP_BYTES: number = 32 * 1024;
@@ -36,9 +36,9 @@ export class LongTextScan {
   }
 
   /** Makes the scan fail with 57014. Returns false if it has already succeeded. */
-  cancel(): boolean {
+  cancel(cause: CancelCause): boolean {
     if (this.state.kind === 'scanned') return false;
-    this.state = { kind: 'failed', error: queryCanceledError() };
+    this.state = { kind: 'failed', error: queryCanceledError(cause) };
     return true;
   }
 

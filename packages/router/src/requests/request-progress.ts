@@ -5,6 +5,7 @@ import { type ReadBarrier, ReadWait, type RouteReason } from '@understudy/core/r
 import type { Statement } from '@understudy/sql';
 import { type ResponseHandler } from '../backend/pending-responses.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
+import type { CancelCause } from '../errors.ts';
 import type { RequestInDoubt, RequestState } from './request-state.ts';
 
 /** A request is not retried after this many attempts, or this many failures to get a connection. */
@@ -72,6 +73,7 @@ class Progress {
   #heldSinceMs: number | null = null;
   #hasWaitedForCatalog = false;
   isCanceled = false;
+  cancelCause: CancelCause = 'user request';
   #mayHaveMissedCancel = false;
 
   // ---- The latest attempt
@@ -199,7 +201,8 @@ class Progress {
     else if (this.isSkipped) this.state = READY;
   }
 
-  recordCancel(): void {
+  recordCancel(cause: CancelCause = 'user request'): void {
+    this.cancelCause = cause;
     this.isCanceled = true;
   }
 
@@ -214,7 +217,8 @@ class Progress {
   }
 
   /** Records a cancel request while an earlier part is running. */
-  cancelAfterPart(): void {
+  cancelAfterPart(cause: CancelCause): void {
+    this.cancelCause = cause;
     if (this.state.kind === 'after-part') this.state = { ...this.state, isCanceled: true };
   }
 

@@ -3,6 +3,7 @@
 
 import { isEndOfTransaction } from '@understudy/sql';
 import { Deque } from '../backend/deque.ts';
+import type { CancelCause } from '../errors.ts';
 import type { ClientRequest } from './client-request.ts';
 
 /**
@@ -34,10 +35,10 @@ export class RequestQueue extends Deque<ClientRequest> {
    * Records a cancel request for the remaining parts of the running query string, if that string was split. A final
    * COMMIT or ROLLBACK is left to run, as it would be after a cancel that comes too late.
    */
-  cancelQueryParts(): void {
+  cancelQueryParts(cause: CancelCause): void {
     for (const request of this) {
       const { kind, progress, statements, hasNextPart } = request;
-      if (kind === 'query' && !statements.some(isEndOfTransaction)) progress.cancelAfterPart();
+      if (kind === 'query' && !statements.some(isEndOfTransaction)) progress.cancelAfterPart(cause);
       if (!hasNextPart) return;
     }
   }

@@ -23,6 +23,7 @@ import {
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
+import type { CancelCause } from '../errors.ts';
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import { type RouterOptions } from '../options.ts';
 import {
@@ -164,9 +165,9 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   /** Stops the scan of a long text, if there is one, and fails its request. */
-  cancelScan(): void {
-    if (!this.#longText?.cancel()) return;
-    this.#openRequest?.progress.recordCancel();
+  cancelScan(cause: CancelCause): void {
+    if (!this.#longText?.cancel(cause)) return;
+    this.#openRequest?.progress.recordCancel(cause);
     this.#openRequest?.progress.recordPossiblyMissedCancel();
   }
 

@@ -7,7 +7,7 @@
 import { type ConsistencyLevel, SESSION_CONSISTENCY } from '@understudy/core/routing';
 import { backend, FrontendMessageType } from '@understudy/wire';
 import { acceptParse, linkStatement, recordConversion } from '../backend/prepared-statements.ts';
-import { queryCanceledError } from '../errors.ts';
+import { type CancelCause, queryCanceledError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { CoalescedRead, CoalescedReadClient, SharedExecution } from '../lanes/coalesced-reads.ts';
@@ -170,11 +170,11 @@ export class CoalescedReader implements CoalescedReadClient {
   // ---- In either role
 
   /** Fails a waiting read and returns true. A leader only gives up its followers; the caller cancels it. */
-  cancel(): boolean {
+  cancel(cause: CancelCause): boolean {
     const request = this.isWaiting ? this.#read?.request : undefined;
     this.abandon();
     if (request === undefined) return false;
-    this.#components.responder.failStatement(request, queryCanceledError());
+    this.#components.responder.failStatement(request, queryCanceledError(cause));
     this.#components.queue.markDispatched(request);
     return true;
   }

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { getStandbyClusterSource } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionContinuity } from '../continuity/session-continuity.ts';
-import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
+import { type CancelCause, diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { AllComponents, SessionLoop } from '../frontend/session-components.ts';
 import { SessionPreamble } from '../frontend/session-preamble.ts';
@@ -130,12 +130,12 @@ export class RequestDispatcher {
   }
 
   /** Fails a read that runs on none of the session's own connections. Returns false if there is none. */
-  cancelRead(): boolean {
-    if (this.#coalescedReader.cancel()) return true;
+  cancelRead(cause: CancelCause): boolean {
+    if (this.#coalescedReader.cancel(cause)) return true;
     const { responder, state } = this.#components;
     // The lane may be running another client's read by now. It stops this one by itself if it is slow.
     const request = this.#multiplexedReader.abandon();
-    if (request !== null) responder.sendError(request, queryCanceledError(), state.markStatementFailed());
+    if (request !== null) responder.sendError(request, queryCanceledError(cause), state.markStatementFailed());
     return request !== null;
   }
 
@@ -166,7 +166,9 @@ export class RequestDispatcher {
     // 1. A later part of a client's request runs only if the earlier part has succeeded.
     if (progress.state.kind === 'after-part' && previous !== undefined) return 'blocked';
     if (progress.leavePreviousPart() === 'canceled' || progress.hasUnansweredCancel)
-      return this.#waiter.blockOn(this.#waiter.abortStatement(request, queryCanceledError()));
+      return this.#waiter.blockOn(
+        this.#waiter.abortStatement(request, queryCanceledError(request.progress.cancelCause)),
+      );
 
     // 2. The catalog and the session's defaults may have changed since the request arrived.
     if (progress.sentMessageCount === 0) {

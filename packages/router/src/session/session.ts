@@ -13,7 +13,13 @@ import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../continuity/replay-trigger.ts';
 import { SessionLossHandler } from '../continuity/session-loss-handler.ts';
-import { internalError, protocolViolationError, RouterFailure, withUnknownOutcome } from '../errors.ts';
+import {
+  type CancelCause,
+  internalError,
+  protocolViolationError,
+  RouterFailure,
+  withUnknownOutcome,
+} from '../errors.ts';
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
@@ -553,14 +559,14 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * Handles a cancel request: aborts the running statement or the wait for a server. Resolves when the server has
    * received the cancel.
    */
-  async cancel(): Promise<void> {
+  async cancel(cause: CancelCause = 'user request'): Promise<void> {
     const { context, inFlight, queue } = this.#components;
     context.stats.totals.cancels += 1;
     inFlight.forgetLastCancel();
-    if (this.#reader.isScanCancelable) this.#reader.cancelScan();
-    queue.cancelQueryParts();
-    (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
-    if (this.#dispatcher.cancelRead()) this.resume();
+    if (this.#reader.isScanCancelable) this.#reader.cancelScan(cause);
+    queue.cancelQueryParts(cause);
+    (inFlight.head?.request ?? queue.head)?.progress.recordCancel(cause);
+    if (this.#dispatcher.cancelRead(cause)) this.resume();
     else if (this.#waiter.cancel()) this.flushClient();
     else await inFlight.head?.connection.cancel(context.options.connectTimeoutMs);
   }
@@ -639,7 +645,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#components.client.flush();
     this.#socket.end();
     this.#waiter.cancel();
-    this.#reader.cancelScan();
+    this.#reader.cancelScan('user request');
     this.#dispatcher.end();
     this.#components.context.garbageCollector.recordFreed(this.#receivedBytes + this.#statementBytes);
     this.#components.snapshots.release();

@@ -31,6 +31,7 @@ const listQuerySchema: z.ZodType<ClientFilter & { readonly limit?: number | unde
   idleForMs: queryCount,
   inTransaction: queryFlag,
   pinned: queryFlag,
+  routed: queryFlag,
   blocking: queryFlag,
   limit: queryCount,
 });
@@ -41,6 +42,7 @@ const filterShape = {
   idleForMs: z.int().min(0).optional(),
   inTransaction: flag,
   pinned: flag,
+  routed: flag,
   blocking: flag,
 };
 

@@ -128,6 +128,8 @@ function addHealthRoutes(app: Hono, facade: ClusterFacade, localMember: MemberId
     const { ok, body } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
     return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(body, ok ? 200 : 503);
   };
+  // HAProxy's default check, which Patroni answers as /primary. GET / is the dashboard.
+  app.options('/', c => respond(c, 'primary', c.req.query('member')));
   for (const path of Object.keys(HEALTH_CHECKS) as HealthCheckPath[]) {
     app.on(HEALTH_METHODS, `/${path}`, c => respond(c, path, c.req.query('member')));
     app.on(HEALTH_METHODS, `/members/:id/${path}`, c => respond(c, path, c.req.param('id')));

@@ -9,7 +9,7 @@ import type { HealthResponse, MemberStatus, StatusDocument } from './types.ts';
  */
 export const HEALTH_CHECKS = {
   primary: 'primary',
-  leader: 'primary',
+  leader: 'leader',
   master: 'primary',
   'read-write': 'primary',
   replica: 'replica',
@@ -17,6 +17,8 @@ export const HEALTH_CHECKS = {
   synchronous: 'synchronous',
   sync: 'synchronous',
   quorum: 'synchronous',
+  'read-only-sync': 'read-only-sync',
+  'read-only-quorum': 'read-only-sync',
   asynchronous: 'asynchronous',
   async: 'asynchronous',
   'standby-leader': 'standby-leader',
@@ -81,6 +83,8 @@ function passesCheck(
   switch (kind) {
     case 'primary':
       return isWritable;
+    case 'leader':
+      return isWritable || member.standbyLeader === true;
     case 'replica':
       return isReadableReplica;
     case 'standby-leader':
@@ -92,6 +96,8 @@ function passesCheck(
       return isWritable || (isReadableReplica && !member.catchingUp);
     case 'synchronous':
       return isReadableReplica && member.inCohort;
+    case 'read-only-sync':
+      return isWritable || (isReadableReplica && member.inCohort);
     case 'asynchronous':
       return isReadableReplica && !member.inCohort;
     case 'health':

@@ -91,9 +91,11 @@ function healthPaths(): Json {
 
 const HEALTH_SUMMARIES: Readonly<Record<(typeof HEALTH_CHECKS)[keyof typeof HEALTH_CHECKS], string>> = {
   primary: 'Is there an open primary?',
+  leader: 'Is there an open primary, or a running standby leader?',
   replica: 'Is there a running replica, within the lag?',
   'read-only': 'Is there a member that answers reads?',
   synchronous: 'Is there a replica whose acknowledgement counts?',
+  'read-only-sync': 'Is there an open primary, or a replica whose acknowledgement counts?',
   asynchronous: 'Is there a replica whose acknowledgement does not count?',
   'standby-leader': 'Is there a running standby leader, that of a standby cluster?',
   health: 'Does PostgreSQL run?',

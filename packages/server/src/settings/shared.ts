@@ -42,9 +42,9 @@ export function getSharedValues(shared: ClusterState['settings']): Readonly<Reco
   return { ...Object.fromEntries(adopted), ...shared?.values };
 }
 
-/** Returns the settings that a router cannot combine with this `tls.mode`. A Unix socket has no TLS. */
+/** Returns the settings that a router cannot combine with this `tls.mode`. */
 export const listTlsModeConflicts = (mode: string | undefined): readonly SettingKey[] =>
-  mode === 'off' ? ['tls.cert', 'tls.clientCa'] : mode === 'require' ? ['socketDir'] : [];
+  mode === 'off' ? ['tls.cert', 'tls.clientCa'] : [];
 
 function refuse(why: string): never {
   throw new UnderstudyError('bad-setting', { why });

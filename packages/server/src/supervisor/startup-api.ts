@@ -23,7 +23,7 @@ export interface StartupApi {
 
 /** The kinds of health check that each role passes. The other kinds need the cluster's state. */
 const PASSED_CHECKS: Readonly<Record<LocalRole, readonly string[]>> = {
-  primary: ['primary', 'read-only', 'readiness', 'health'],
+  primary: ['primary', 'leader', 'read-only', 'read-only-sync', 'readiness', 'health'],
   replica: ['replica', 'read-only', 'readiness', 'health'],
 };
 
@@ -53,7 +53,7 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
     }),
   );
   for (const [path, kind] of Object.entries(HEALTH_CHECKS))
-    app.on(['GET', 'OPTIONS'], `/${path}`, async (c, next) => {
+    app.on(['GET', 'OPTIONS'], path === 'primary' ? ['/', '/primary'] : [`/${path}`], async (c, next) => {
       const role = (['primary', 'replica'] as const).find(
         role => roleCheck.msSinceProven(role) <= storeContactTimeoutMs(unreachableAfterMs(settings)),
       );

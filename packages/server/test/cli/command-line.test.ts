@@ -63,7 +63,7 @@ describe('usage errors', () => {
     ['list', 'status, or cluster list'],
     ['pause', 'cluster pause'],
     ['restart', 'cluster restart'],
-    ['history', 'events'],
+    ['history', 'cluster history'],
     ['reinit', 'replica rebuild'],
     ['deploy', undefined],
     ['destory', undefined],

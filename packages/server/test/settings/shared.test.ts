@@ -103,7 +103,7 @@ test.each([
 
 test.each([
   ['require', {}, 'require', null],
-  ['require', { socketDir: '/run' }, 'require', 'socketDir'],
+  ['require', { socketDir: '/run' }, 'require', null],
   ['off', { 'tls.clientCa': '/ca' }, 'auto', 'tls.clientCa'],
 ])('G19: `config set tls.mode %s` and a file with %j give %s', (mode, file, inForce, conflict) => {
   const { values, problem } = report('routers', file, withSharedChanges(STATE, { 'tls.mode': mode }, DEFAULT_SETTINGS));

@@ -23,6 +23,7 @@ import type {
   StatementOrder,
   StatementStatisticsResponse,
   StatusDocument,
+  TermHistoryResponse,
   TourChapter,
   TourStatus,
 } from '../../api/types.ts';
@@ -86,6 +87,10 @@ export class ApiClient {
 
   async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
     return (await this.#getJson('Events', `/events?after=${afterId}&limit=${limit}`)).events;
+  }
+
+  async history(): Promise<TermHistoryResponse> {
+    return await this.#getJson('History', '/history');
   }
 
   /**

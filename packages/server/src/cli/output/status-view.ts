@@ -80,7 +80,7 @@ export function renderStatus(
 }
 
 /** Formats a time as `2026-12-17 15:04:05 UTC` or `2026-12-17 16:04:05 +01:00`. */
-function formatZonedTime(atMs: number, zoneOffsetMinutes: number): string {
+export function formatZonedTime(atMs: number, zoneOffsetMinutes: number): string {
   const offset = new Date(Math.abs(zoneOffsetMinutes) * 60_000).toISOString().slice(11, 16);
   const zone = zoneOffsetMinutes === 0 ? 'UTC' : `${zoneOffsetMinutes < 0 ? '+' : '-'}${offset}`;
   return `${toLocalIsoTime(atMs, zoneOffsetMinutes).slice(0, 19).replace('T', ' ')} ${zone}`;

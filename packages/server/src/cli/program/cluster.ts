@@ -19,6 +19,12 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
   );
   define(
     cluster,
+    'history',
+    'Show the changes of the primary, oldest first.',
+    () => import('../commands/cluster/history.ts'),
+  );
+  define(
+    cluster,
     'pause',
     'Stop all automatic actions, such as failover and repair.',
     createOperationLoader('buildPauseOperation'),

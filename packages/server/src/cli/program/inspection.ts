@@ -67,6 +67,7 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
       .option('--idle-for <time>', 'only the clients that have been idle this long, e.g. 30s or 5min', parseIdleTime)
       .option('--in-transaction', 'only the clients in a transaction')
       .option('--pinned', 'only the clients that keep a server connection, such as listeners')
+      .option('--routed', 'only the clients of routers, and no direct connections to servers')
       .option('--blocking', 'only the heads of lock queues whose transaction is at least a second old');
   defineForClients('list', 'List the clients of all routers and servers.').option(
     '--all',

@@ -9,7 +9,6 @@ const EQUIVALENTS = new Map([
   ['stop', 'down'],
   ['list', 'status, or cluster list'],
   ['topology', 'status'],
-  ['history', 'events'],
   ['reinit', 'replica rebuild'],
   ['query', 'psql'],
   ['edit-config', 'config set'],

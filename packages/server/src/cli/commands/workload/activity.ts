@@ -86,8 +86,19 @@ interface Options extends CommonCliOptions, Omit<ClientFilter, 'idleForMs'> {
 
 export async function run(context: CommandContext, options: Options): Promise<ExitCode> {
   const { terminal } = context;
-  const { action, ids, application, address, role, database, inTransaction, pinned, blocking, dryRun, json } = options;
-  const filter = { application, address, role, database, idleForMs: options.idleFor, inTransaction, pinned, blocking };
+  const { action, ids, application, address, role, database, inTransaction, pinned, routed, blocking, dryRun, json } =
+    options;
+  const filter = {
+    application,
+    address,
+    role,
+    database,
+    idleForMs: options.idleFor,
+    inTransaction,
+    pinned,
+    routed,
+    blocking,
+  };
   if (action !== undefined && !ids?.length && Object.values(filter).every(value => value === undefined)) {
     const why = 'choose the clients by ID, or with an option such as --application';
     throw new UnderstudyError('bad-option', { option: 'ID', why, command: `activity ${action}` });
