@@ -23,13 +23,10 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import {
-  AGENT_ALARMS,
   type AgentDecision,
   type AgentView,
   computePeerProbeTimings,
   decideNextActions,
-  fillPlaceholders,
-  formatAlarm,
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
   selectPeersToProbe,
@@ -96,6 +93,8 @@ export interface AgentDependencies
   extends Pick<ActionContext, 'server' | 'binaries' | 'termPromiseFile' | 'promotionMarker' | 'onLeftCluster'> {
   readonly store: Store;
   readonly onEvent: (event: UnsavedEvent) => void;
+  /** Receives why the control file cannot be read, or null. Without that file, the agent can publish no report. */
+  readonly onUnreadableData?: (why: string | null) => void;
 }
 
 function describeExitStatus({ signal, exitCode }: PostmasterExit): string {
@@ -139,7 +138,8 @@ export class Agent {
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #syncedAtMs = 0;
-  #isDataUnreadable = false;
+  /** Undefined before the first observation. */
+  #whyDataIsUnreadable: string | null | undefined;
   #lastObserveError: Error | null = null;
   /** True while the log of a failed start is read. The next start depends on what it says. */
   #isExplainingFailedStart = false;
@@ -419,22 +419,14 @@ export class Agent {
   #recordObserveResult(error: Error | null): void {
     const failure = error && explainDeniedAccess(error, this.#options.directory);
     const { member } = this.#options;
-    const code = 'data-unreadable';
-    if (failure === null && this.#isDataUnreadable) {
-      this.#isDataUnreadable = false;
-      this.#emit('alarm-cleared', fillPlaceholders(AGENT_ALARMS[code].cleared, { member }), { code });
-    }
-    if (failure !== null && failure.message !== this.#lastObserveError?.message) {
-      // The agent can publish no report without the control file, so the event itself carries the alarm.
-      if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt') {
-        this.#isDataUnreadable = true;
-        this.#emit('alarm', formatAlarm(AGENT_ALARMS[code], { member, why: failure.message }), { code });
-      } else
-        this.#emit(
-          'action-failed',
-          `PostgreSQL on ${member} could not be checked: ${failure.message.replace(/\.$/, '')}.`,
-        );
-    }
+    const why = failure instanceof PostgresError && failure.code === 'data-directory-corrupt' ? failure.message : null;
+    if (why !== this.#whyDataIsUnreadable) this.#deps.onUnreadableData?.(why);
+    this.#whyDataIsUnreadable = why;
+    if (failure !== null && why === null && failure.message !== this.#lastObserveError?.message)
+      this.#emit(
+        'action-failed',
+        `PostgreSQL on ${member} could not be checked: ${failure.message.replace(/\.$/, '')}.`,
+      );
     this.#lastObserveError = failure;
   }
 
@@ -493,8 +485,7 @@ export class Agent {
       .catch((error: Error) => log(`checking the replication: ${error.message}`));
     if (decisions.length === 0 && !view.local.busy) this.#maintenance.runHousekeepingIfDue(view);
     // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
-    if (!view.local.busy)
-      this.#transitionEvents.updateAlarms(decisions, view, now, this.#localState.lastFailureMessage);
+    if (!view.local.busy) this.#transitionEvents.updateAlarms(decisions, this.#localState.lastFailureMessage);
     for (const decision of decisions) this.#executeDecision(decision);
     // A change in flight keeps the agent busy, so the settings wait for other work and for a store that responds.
     const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');

@@ -97,6 +97,7 @@ async function startAgent(
     termPromiseFile: new PromisedTermFile(directory),
     promotionMarker: new PromotionMarker(directory),
     onEvent: event => send({ kind: 'event', event }),
+    onUnreadableData: why => send({ kind: 'data-unreadable', why }),
     onLeftCluster: () => send({ kind: 'left' }),
   });
   const { tlsDirectory } = spec.settings;

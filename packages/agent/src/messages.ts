@@ -63,6 +63,8 @@ export type MessageToAgent =
 
 export type MessageFromAgent =
   | { readonly kind: 'event'; readonly event: UnsavedEvent }
+  /** Why the control file cannot be read, or null if it can. */
+  | { readonly kind: 'data-unreadable'; readonly why: string | null }
   /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }
   /** PostgreSQL is still shutting down, and the agent's own timeout has not expired. */

@@ -1,7 +1,6 @@
 // Emits cluster events for whatever has changed from one iteration of the agent's loop to the next.
 
 import {
-  type ClusterState,
   type EventKind,
   getElapsedMs,
   type MemberId,
@@ -9,21 +8,11 @@ import {
   type ServerReport,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
-import {
-  AGENT_ALARMS,
-  type AgentAlarmCode,
-  type AgentDecision,
-  type AgentView,
-  type AlarmDetails,
-  fillPlaceholders,
-  findAlarmEnding,
-  formatAlarm,
-  formatAlarmEnding,
-} from '@understudy/core/failover';
+import { AGENT_ALARMS, type AgentAlarmCode, type AgentDecision, type AlarmDetails } from '@understudy/core/failover';
 
 type EmitEvent = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
 
-/** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
+/** Emits an event when the state of the server or its disk has changed, and keeps the alarms for the report. */
 export class TransitionEventEmitter {
   readonly #member: MemberId;
   readonly #emit: EmitEvent;
@@ -31,8 +20,6 @@ export class TransitionEventEmitter {
   #wasDown = false;
   #hasDiskSpace = true;
   #alarms: ReadonlyMap<AgentAlarmCode, AlarmDetails> = new Map();
-  /** The alarms whose end has not been reported yet, each with the state in which it was last raised. */
-  readonly #openAlarms = new Map<AgentAlarmCode, { readonly details: AlarmDetails; readonly state: ClusterState }>();
 
   constructor(member: MemberId, emit: EmitEvent) {
     this.#member = member;
@@ -89,11 +76,8 @@ export class TransitionEventEmitter {
     return hasChanged && hasDiskSpace;
   }
 
-  /**
-   * Emits an event for each alarm that begins, and another once it is known how the alarm has ended. `failure` is why
-   * the last start or rebuild failed.
-   */
-  updateAlarms(decisions: readonly AgentDecision[], view: AgentView, nowMs: number, failure: string | null): void {
+  /** Takes the alarms from the decisions. `failure` is why the last start or rebuild failed. */
+  updateAlarms(decisions: readonly AgentDecision[], failure: string | null): void {
     const alarms = new Map<AgentAlarmCode, AlarmDetails>();
     for (const { action, inputs } of decisions) {
       if (action.kind !== 'alarm') continue;
@@ -103,27 +87,6 @@ export class TransitionEventEmitter {
     // An attempt that has only just begun has not solved the problem.
     if (this.#serverKind === 'starting')
       for (const [code, details] of this.#alarms) if (AGENT_ALARMS[code].isRetried) alarms.set(code, details);
-    let newProblem: string | null = null;
-    for (const [code, details] of alarms) {
-      if (!this.#openAlarms.has(code)) {
-        this.#emit('alarm', formatAlarm(AGENT_ALARMS[code], details), { ...details, code });
-        newProblem = fillPlaceholders(AGENT_ALARMS[code].problem, details);
-      }
-      this.#openAlarms.set(code, { details, state: view.state });
-    }
-    for (const [code, { details, state }] of this.#openAlarms) {
-      if (alarms.has(code)) continue;
-      const ending =
-        newProblem === null
-          ? findAlarmEnding(code, state, view, nowMs)
-          : { kind: 'superseded' as const, by: newProblem };
-      if (ending === null) continue;
-      this.#openAlarms.delete(code);
-      this.#emit('alarm-cleared', formatAlarmEnding(AGENT_ALARMS[code], details, ending), {
-        code,
-        ending: ending.kind,
-      });
-    }
     this.#alarms = alarms;
   }
 }

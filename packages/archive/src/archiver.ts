@@ -13,7 +13,7 @@ import {
   type MemberId,
   PostgresError,
 } from '@understudy/core/cluster';
-import { ARCHIVE_ALARMS, ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
+import { ARCHIVE_SLOT } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import { REPLICATION_ROLE } from '@understudy/postgres/config';
@@ -90,8 +90,6 @@ export class Archiver {
     readonly sinceMs: number;
     readonly alarm: 'archive-failing' | 'archive-refused' | undefined;
   } | null = null;
-  /** Whether WAL has been lost since archiving last worked. */
-  #hasLostWal = false;
 
   constructor(
     options: ArchiverOptions,
@@ -156,11 +154,12 @@ export class Archiver {
       this.#attemptController = new AbortController();
       const signal = AbortSignal.any([this.#attemptController.signal, this.#stopController.signal]);
       const startMs = performance.now();
+      const { isPrimaryStarting: wasStarting } = this.#topology;
       try {
         if (this.#localPrimary) await this.#archiveFromPrimary(this.#localPrimary, signal);
         else await this.#checkWriter();
       } catch (error) {
-        if (!signal.aborted && !this.#isCausedByStart(error)) this.#recordFailure(error as Error);
+        if (!signal.aborted && !this.#isCausedByStart(error, wasStarting)) this.#recordFailure(error as Error);
       }
       if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted) retries = 0;
       const maxBackoffMs = this.#isStorageUnreachable ? OUTAGE_RETRY_MS : MAX_BACKOFF_MS;
@@ -169,8 +168,8 @@ export class Archiver {
   }
 
   /** A server that is starting refuses connections. That says nothing about the archive. */
-  #isCausedByStart(error: unknown): boolean {
-    return this.#topology.isPrimaryStarting === true && error instanceof PostgresError;
+  #isCausedByStart(error: unknown, wasStarting = false): boolean {
+    return (wasStarting || this.#topology.isPrimaryStarting === true) && error instanceof PostgresError;
   }
 
   get #isStorageUnreachable(): boolean {
@@ -282,7 +281,6 @@ export class Archiver {
       null,
       `The archive has a gap, because WAL was removed before it was archived. Point-in-time recovery cannot reach the time between ${this.#formatNewestPosition()} and the next base backup.`,
     );
-    this.#hasLostWal = true;
     this.#backupScheduler.markDue();
     await this.#savePosition(archive, { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn });
   }
@@ -385,7 +383,6 @@ export class Archiver {
   }
 
   #recordFailure(error: Error): void {
-    const { message } = error;
     const now = performance.now();
     const { sinceMs, alarm: previousAlarm } = this.#failure ?? { sinceMs: now, alarm: undefined };
     const isRefused = error instanceof ArchiveError && ['archive-diverged', 'archive-foreign'].includes(error.code);
@@ -394,24 +391,13 @@ export class Archiver {
     const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
     const alarm = isRefused ? 'archive-refused' : now - sinceMs >= alarmAfterMs ? 'archive-failing' : previousAlarm;
     this.#failure = { error, sinceMs, alarm };
-    if (alarm && alarm !== previousAlarm) {
-      const { displayName } = this.#storage;
-      const why = isRefused || message.includes(displayName) ? message : `${displayName}: ${message}`;
-      this.#emit(alarm, null, formatAlarm(ARCHIVE_ALARMS[alarm], { why }));
-    }
     this.#sendStatus();
   }
 
   #recordSuccess(): void {
-    if (this.#failure?.alarm) {
-      // An earlier archiver, or one on another machine, reports its own gaps. This one cannot say that there are none.
-      const outcome = this.#hasLostWal ? ' Some WAL is missing.' : '';
-      this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again.${outcome}`);
-      this.#backupScheduler.markDue();
-    }
+    if (this.#failure?.alarm) this.#backupScheduler.markDue();
     if (this.#isStorageUnreachable) this.#backupScheduler.forgetOutage();
     this.#failure = null;
-    this.#hasLostWal = false;
   }
 
   #formatNewestPosition(): string {

@@ -50,7 +50,7 @@ export interface ArchiverOptions extends RetentionPolicy {
 export interface ArchiverTopology {
   /** Null while there is no primary. */
   readonly primary: ClusterServerAddress | null;
-  /** True while the primary is starting, and so has no WAL to offer. */
+  /** True until the primary has started, while it has no WAL to offer. */
   readonly isPrimaryStarting?: boolean;
   readonly replicas: readonly ClusterServerAddress[];
   /**

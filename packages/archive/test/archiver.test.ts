@@ -19,7 +19,11 @@ test('a primary that is starting is no failing archive, but one that runs and re
     messages.push(message),
   );
   const takeNews = (): ReadonlySet<string> =>
-    new Set(messages.splice(0).map(each => (each.kind === 'event' ? each.event.kind : each.status.state)));
+    new Set(
+      messages
+        .splice(0)
+        .map(each => (each.kind === 'event' ? each.event.kind : (each.status.alarm ?? each.status.state))),
+    );
   void archiver.run();
   onTestFinished(() => archiver.stop());
   await until('a refused connection', async () => takeNews().has('failing'));

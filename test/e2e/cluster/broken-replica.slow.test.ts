@@ -38,7 +38,9 @@ it('the alarm about an unreadable control file ends when the file is back', asyn
   await breakControlFile(cluster, 'n2');
   renameSync(`${path}.kept`, path);
   await cluster.waitUntilHealthy();
-  expect((await cluster.command('events')).stdout).toContain('The control file of n2 can be read again.');
+  await until('the end', async () =>
+    (await cluster.command('events')).stdout.includes('The control file of n2 can be read again.'),
+  );
 });
 
 it('the alarm about an agent that cannot start ends when one has started', async () => {
@@ -53,5 +55,5 @@ it('the alarm about an agent that cannot start ends when one has started', async
   expect(await readEvents()).not.toContain('alarm-cleared');
   writeFileSync(path, JSON.stringify({ term }));
   await cluster.waitUntilHealthy();
-  expect(await readEvents()).toContain('Understudy manages PostgreSQL on n2 again.');
+  await until('the end', async () => (await readEvents()).includes('Understudy manages PostgreSQL on n2 again.'));
 });

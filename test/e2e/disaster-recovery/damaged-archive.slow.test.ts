@@ -3,6 +3,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
+import { until } from '../../support/wait.ts';
 
 const MEMBERS = ['n1', 'n2'];
 let cluster: TestCluster;
@@ -61,7 +62,9 @@ it.runIf(process.platform === 'linux')('a hung archiver is reported and replaced
     ({ archive }) => (archive?.newestAtMs ?? 0) > nowMs && !archive?.alarm,
     180_000,
   );
-  expect((await cluster.command('events', '--json')).stdout).toMatch(
-    /the archiver does not respond.*archive-recovered/s,
+  await until('the end of the alarm', async () =>
+    /the archiver does not respond.*WAL archiving works again/s.test(
+      (await cluster.command('events', '--json')).stdout,
+    ),
   );
 });

@@ -40,6 +40,7 @@ import { describeInvalidatedSlots, SlotMaintenance } from './slot-maintenance.ts
 import { StatisticsRefresh } from './statistics-refresh.ts';
 import { SubscriptionGuard } from './subscription-guard.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
+import { TransactionIdCheck } from './transaction-id-check.ts';
 import { VacuumHorizonCheck } from './vacuum-horizon-check.ts';
 import { WalRetentionCheck } from './wal-retention-check.ts';
 
@@ -65,7 +66,7 @@ interface MaintenanceDependencies extends CollationCheckDependencies, Pick<Setti
  */
 export class ServerMaintenance {
   readonly #deps: MaintenanceDependencies;
-  readonly #problems: ServerProblemTracker;
+  readonly #problems = new ServerProblemTracker();
   readonly #steps: FailingSteps;
   readonly #housekeeping: LogAndSlotHousekeeping;
   readonly #repairTask: ManagedObjectRepairTask;
@@ -79,6 +80,7 @@ export class ServerMaintenance {
   readonly #slotMaintenance: SlotMaintenance;
   readonly #subscriptionGuard: SubscriptionGuard;
   readonly #vacuumHorizonCheck: VacuumHorizonCheck;
+  readonly #transactionIdCheck: TransactionIdCheck;
   readonly #walRetentionCheck: WalRetentionCheck;
   readonly #archiveCommandCheck: ArchiveCommandCheck;
   readonly #statisticsRefresh: StatisticsRefresh;
@@ -95,7 +97,6 @@ export class ServerMaintenance {
     const { member, server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
     terminateLostClients(server, deps.log);
-    this.#problems = new ServerProblemTracker(member, emit);
     this.#steps = new FailingSteps(now, deps.log);
     this.#housekeeping = new LogAndSlotHousekeeping(server, maintenanceClock);
     const onRestored = (restoredItems: readonly string[]): void =>
@@ -118,6 +119,7 @@ export class ServerMaintenance {
       ),
     );
     this.#vacuumHorizonCheck = new VacuumHorizonCheck(server, now, maintenanceClock);
+    this.#transactionIdCheck = new TransactionIdCheck(server, maintenanceClock);
     this.#walRetentionCheck = new WalRetentionCheck(server, maintenanceClock);
     this.#archiveCommandCheck = new ArchiveCommandCheck(server, now, maintenanceClock);
     this.#statisticsRefresh = new StatisticsRefresh(server, deps.log);
@@ -141,7 +143,7 @@ export class ServerMaintenance {
     const settings = this.#settingsGuard.update(server);
     if (server.kind === 'primary' || server.kind === 'replica')
       this.#problems.update('settings-overridden', this.#settingsGuard.problem);
-    else this.#problems.markUnchecked('settings-overridden', `PostgreSQL on ${this.#deps.member} does not answer`);
+    else this.#problems.update('settings-overridden', null);
     const { oldestWalLsn } = this.#slotMaintenance;
     const findings: readonly ServerProblem[] = this.#problems.activeProblems;
     return {
@@ -242,11 +244,11 @@ export class ServerMaintenance {
       .then(problem => problem !== undefined && this.#problems.update(code, problem));
   }
 
-  #checkArchiveCommand({ id, server }: MemberReport, isServing: boolean): void {
+  #checkArchiveCommand({ server }: MemberReport, isServing: boolean): void {
     if (isServing) this.#track('archive-command-failing', this.#archiveCommandCheck.runIfDue());
     else if (server.kind === 'absent' || server.kind === 'stopped' || server.kind === 'starting') {
       this.#archiveCommandCheck.reset();
-      this.#problems.markUnchecked('archive-command-failing', `PostgreSQL on ${id} is not running`);
+      this.#problems.update('archive-command-failing', null);
     }
   }
 
@@ -259,8 +261,7 @@ export class ServerMaintenance {
 
   #compareSettings({ state, members }: AgentView, report: MemberReport): void {
     const primary = state.rule === null ? undefined : members[state.rule.primary]?.report;
-    if (report.server.kind !== 'replica')
-      return this.#problems.markUnchecked('settings-differ', `${report.id} is not running as a replica`);
+    if (report.server.kind !== 'replica') return this.#problems.update('settings-differ', null);
     const names = listSettingsThatChangeAnswers(report, primary);
     this.#problems.update(
       'settings-differ',
@@ -269,7 +270,7 @@ export class ServerMaintenance {
   }
 
   #maintainReplication(view: AgentView, { server }: MemberReport, acceptsWrites: boolean, isServing: boolean): void {
-    const { state, local, self } = view;
+    const { state, local } = view;
     void this.#steps.watch('maintaining slots', this.#slotMaintenance.runIfDue(view));
     void this.#steps.watch('listing WAL files', this.#slotMaintenance.updateOldestWalIfDue(view));
     if (server.kind === 'primary') {
@@ -277,20 +278,20 @@ export class ServerMaintenance {
       if (server.logicalSlots === undefined) this.#problems.update('slot-handover-impossible', null);
       else this.#track('slot-handover-impossible', this.#slotMaintenance.checkHandoverIfDue());
     } else {
-      for (const code of ['slot-invalidated', 'slot-handover-impossible'] as const)
-        this.#problems.markUnchecked(code, `${self} is not running as the primary`);
+      for (const code of ['slot-invalidated', 'slot-handover-impossible'] as const) this.#problems.update(code, null);
     }
     if (acceptsWrites && state.durability.mode === 'quorum')
       this.#track('subscription-unprotected', this.#subscriptionGuard.runIfDue(state.paused !== null));
-    else
-      this.#problems.markUnchecked('subscription-unprotected', `${self} is not a primary with synchronous replication`);
+    else this.#problems.update('subscription-unprotected', null);
     // The check opens a connection, so it waits until a failover is complete.
     if (isServing) this.#track('vacuum-held-back', this.#vacuumHorizonCheck.runIfDue());
-    else this.#problems.markUnchecked('vacuum-held-back', `${self} neither accepts writes nor streams WAL`);
+    else this.#problems.update('vacuum-held-back', null);
     if (isServing && state.paused === null)
       void this.#steps.watch('limiting WAL', this.#walRetentionCheck.adjustLimitIfDue());
+    if (acceptsWrites) this.#track('transaction-ids-exhausted', this.#transactionIdCheck.runIfDue());
+    else this.#problems.update('transaction-ids-exhausted', null);
     if (acceptsWrites) this.#track('slot-near-limit', this.#walRetentionCheck.checkSlotsIfDue());
-    else this.#problems.markUnchecked('slot-near-limit', `${self} accepts no writes`);
+    else this.#problems.update('slot-near-limit', null);
   }
 
   #repairManagedObjects(mayWrite: boolean): void {
@@ -335,13 +336,10 @@ export class ServerMaintenance {
     const shared = this.#sharedTablespaceLocation;
     if (isElectedPrimary) {
       this.#problems.update('primary-damaged', problem);
-      this.#problems.markUnchecked('replica-damaged', `${member} is the primary now`);
-      this.#problems.markUnchecked('tablespace-shared', `${member} is the primary now`);
+      this.#problems.update('replica-damaged', null);
+      this.#problems.update('tablespace-shared', null);
     } else {
-      this.#problems.markUnchecked(
-        'primary-damaged',
-        `${member} is now a replica, and a corrupt replica is rebuilt automatically`,
-      );
+      this.#problems.update('primary-damaged', null);
       this.#problems.update('replica-damaged', problem);
       this.#problems.update(
         'tablespace-shared',

@@ -106,10 +106,7 @@ describe.runIf(has('micromamba'))('a bucket, and a server that was copied before
       for (let i = 0; i < 40; i++) await sql(original, "INSERT INTO t VALUES ('more'); SELECT pg_switch_wal()");
       await sql(original, 'CHECKPOINT');
       await storage.replace('position.json', Buffer.from(JSON.stringify(position)));
-      const recovered = await until('recovery', async () =>
-        archiver.events.find(({ kind }) => kind === 'archive-recovered'),
-      );
-      expect(recovered.message).toContain('Some WAL is missing');
+      await until('the gap', async () => archiver.events.find(({ kind }) => kind === 'archive-gap'));
       await until('a base backup after the gap', async () => archiver.status?.alarm === undefined);
       expect(archiver.alarms).toContain('archive-unrestorable');
       expect(archiver.status?.backups).toBe(2);

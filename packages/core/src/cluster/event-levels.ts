@@ -13,8 +13,6 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'protection-lost': 'error',
   'archive-damaged': 'error',
   'archive-gap': 'error',
-  'archive-failing': 'error',
-  'archive-refused': 'error',
   'backup-unproven': 'error',
   'backup-failed': 'warn',
   'test-restore-skipped': 'warn',

@@ -55,9 +55,9 @@ export const EVENT_KINDS = {
   paused: 'An operator paused the cluster: there are no automatic actions.',
   resumed: 'An operator resumed the cluster: automatic actions are on again.',
   'data-lost': 'The new primary lacks writes that the old primary had. The event says how many bytes.',
-  alarm: 'An operator has to decide or repair something. See the alarms below.',
+  alarm: 'An alarm has appeared in `status`. `inputs.code` names its entry in the runbook.',
   'alarm-cleared':
-    'An alarm has ended, and `inputs.ending` says how. `cleared`: the problem is gone. `superseded`: another alarm took its place. `obsolete`: the primary or standby leader has changed, and the fault may remain. `unchecked`: the check no longer runs.',
+    'An alarm has ended, and `inputs.ending` says how. `cleared`: the problem is gone. `superseded`: another alarm took its place. `obsolete`: the primary or standby leader has changed, or the member has left, and the fault may remain. `unchecked`: the check no longer runs.',
   'readers-cancelled': 'Replay on a replica could no longer wait for conflicting readers. The message says why.',
   'slot-lost': 'The new primary lacks a replication slot that the old primary had. Its consumer must start again.',
   'slot-dropped': 'A former primary dropped a replication slot that nothing had used since it became a replica.',
@@ -74,10 +74,6 @@ export const EVENT_KINDS = {
   'backup-proven': 'A test restore of the newest state in the archive succeeded.',
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
   'test-restore-skipped': 'A test restore could not be run, as for lack of disk space. It is tried again in an hour.',
-  'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
-  'archive-refused':
-    'The archive may belong to another cluster or to another copy of this one, so no WAL is written to it.',
-  'archive-recovered': 'WAL is archived again. An archive-gap event reports any WAL that was lost meanwhile.',
   'archive-damaged': 'WAL or a base backup in the archive is missing or damaged. A new base backup is taken.',
   'archive-gap':
     'WAL was removed before it was archived. Point-in-time recovery cannot reach the time up to the next base backup.',

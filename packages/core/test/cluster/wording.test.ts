@@ -11,7 +11,7 @@ import {
   type TermRecord,
   type UnsavedEvent,
 } from '../../src/cluster/index.ts';
-import { findAlarm, formatAlarm, formatAlarmEnding, listAlarms } from '../../src/failover/index.ts';
+import { fillPlaceholders, findAlarm, formatAlarm, listAlarms } from '../../src/failover/index.ts';
 import { buildState, DEFAULT_RULE } from '../failover/view-builder.ts';
 
 function record(term: number, primary: string, change: Partial<TermRecord>): TermRecord {
@@ -138,6 +138,6 @@ describe.each(listAlarms())('the alarm %s', (_code, alarm) => {
 
   test('is complete without details, and ends with a sentence', () => {
     expect(formatAlarm(alarm, {})).not.toMatch(/undefined|[{}]/);
-    expect(formatAlarmEnding(alarm, { member: 'n2' }, { kind: 'cleared' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
+    expect(fillPlaceholders(alarm.cleared, { member: 'n2' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
   });
 });

@@ -2,10 +2,11 @@
 // offer the status and the operations; a proxy for external servers offers its own.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { CONDITIONS, formatAlarm } from '@understudy/core/failover';
+import { type AlarmCode, type AlarmDetails, CONDITIONS, formatAlarm } from '@understudy/core/failover';
 import {
   describeFullRouter,
   describeOutage,
+  type ExternalAlarmCode,
   type ExternalClusterStatus,
   findCapacityLimit,
   summarizeReads,
@@ -43,23 +44,29 @@ const STARTING: ExternalClusterStatus = {
   alarms: [{ code: 'no-primary', member: '', message: 'The proxy is starting.' }],
 };
 
+/** Returns the alarms about the router itself, as opposed to those about its servers. */
+export function listRouterAlarms({
+  traffic,
+  full,
+  expiringCertificate: why,
+}: RouterStatus): ExternalClusterStatus['alarms'] {
+  const alarms: ExternalClusterStatus['alarms'][number][] = [];
+  const raise = (code: AlarmCode & ExternalAlarmCode, member: string, details: AlarmDetails): number =>
+    alarms.push({ code, member, message: formatAlarm(CONDITIONS[code], details) });
+  for (const member of traffic?.exhaustedServers ?? []) raise('connections-exhausted', member, { member });
+  if (full) raise('router-full', 'router', describeFullRouter(full));
+  if (why) raise('certificate-expires', 'router', { why });
+  if (traffic?.outageReads?.state === 'stale')
+    alarms.push({ code: 'stale-reads', member: 'router', message: describeOutage(traffic.outageReads) });
+  return alarms;
+}
+
 /** Builds the status. Without `showsStatements`, it has no examples of the application's SQL. */
 function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalProxyStatus {
   const { servers, ...cluster } = facade.servers() ?? STARTING;
   const router = facade.status();
   const { traffic, outages } = router;
-  const code = 'connections-exhausted';
-  for (const member of traffic?.exhaustedServers ?? [])
-    cluster.alarms = [...cluster.alarms, { code, member, message: formatAlarm(CONDITIONS[code], { member }) }];
-  if (router.full) {
-    const message = formatAlarm(CONDITIONS['router-full'], describeFullRouter(router.full));
-    cluster.alarms = [...cluster.alarms, { code: 'router-full', member: 'router', message }];
-  }
-  if (traffic?.outageReads?.state === 'stale')
-    cluster.alarms = [
-      ...cluster.alarms,
-      { code: 'stale-reads', member: 'router', message: describeOutage(traffic.outageReads) },
-    ];
+  cluster.alarms = [...cluster.alarms, ...listRouterAlarms(router)];
   const verdict =
     cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
   const listening = outages ? null : facade.address();

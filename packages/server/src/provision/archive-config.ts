@@ -234,7 +234,8 @@ export function selectServersToArchiveFrom(
   };
   return {
     primary: primary ? toServer(primary) : null,
-    isPrimaryStarting: primary !== undefined && (!report || report.server.kind === 'starting'),
+    isPrimaryStarting:
+      primary !== undefined && (!report || ['absent', 'stopped', 'starting'].includes(report.server.kind)),
     replicas: Object.values(members).filter(isUsableReplica).map(toServer),
   };
 }

@@ -1,16 +1,12 @@
 // Lists the alarms of the status document: those that the agents report, and those that only a supervisor can see.
 
-import type { AlarmCode, AlarmDetails } from '@understudy/core/failover';
+import { type AlarmCode, type AlarmDetails, findAlarm, formatAlarm, listAlarmAdvice } from '@understudy/core/failover';
 import { describeFullRouter } from '@understudy/core/routing';
 import type { MemberStatus } from '../api/types.ts';
-import { hasLostStoreContact, type StatusInputs } from './status-inputs.ts';
+import { hasLostStoreContact, type RaisedAlarm, type StatusInputs } from './status-inputs.ts';
 
-interface RaisedAlarm {
-  /** An agent of another version may report a code that this one does not know. */
-  readonly code: string;
-  readonly member: string;
-  readonly details?: AlarmDetails | undefined;
-}
+/** Raises an alarm, or ends it if `details` is null. */
+export type AlarmSetter = (code: AlarmCode, member: string, details: AlarmDetails | null) => void;
 
 type Raise = (code: AlarmCode, member: string, details?: AlarmDetails) => void;
 
@@ -41,8 +37,12 @@ export function listOtherAlarms(inputs: StatusInputs, members: readonly MemberSt
   // Without etcd, a member knows nothing about the other parts.
   if (!hasLostStoreContact(inputs)) checkParts(inputs, members, raise);
   checkRouter(inputs, raise);
-  for (const { id, state: memberState } of members) {
-    if (memberState === 'unreachable' && inputs.unreadableMembers?.includes(id)) raise('data-unreadable', id);
+  for (const alarm of inputs.supervisorAlarms ?? []) {
+    const member = members.find(({ id }) => id === alarm.member);
+    // The advice for unreadable data depends on the member's last report being out of date.
+    if (member && (alarm.code !== 'data-unreadable' || member.state === 'unreachable')) alarms.push(alarm);
+  }
+  for (const { id } of members) {
     const { alarms: codes = [], alarmDetails, findings = [] } = reports.get(id)?.report ?? {};
     for (const code of codes) alarms.push({ code, member: id, details: alarmDetails?.[code] });
     for (const { code, words } of findings) alarms.push({ code, member: id, details: { why: words } });
@@ -55,6 +55,25 @@ export function listOtherAlarms(inputs: StatusInputs, members: readonly MemberSt
     if (why !== undefined) raise('replica-unused', id, { why });
   }
   return alarms;
+}
+
+export function listAdvice({ operationInputs }: StatusInputs, code: string, member: string): readonly string[] {
+  return operationInputs ? listAlarmAdvice(code, member, operationInputs) : [];
+}
+
+/** Returns an alarm's message with its advice. `all` are the alarms that are raised at the same time. */
+export function describeAlarm(
+  inputs: StatusInputs,
+  { code, member, details }: RaisedAlarm,
+  all: readonly RaisedAlarm[],
+): string {
+  const row = findAlarm(code);
+  const { effect: _, ...withoutEffect } = row;
+  const isEffectWrong = !row.stopsWrites && all.some(other => findAlarm(other.code).stopsWrites);
+  return [
+    formatAlarm(isEffectWrong ? withoutEffect : row, { ...details, member }),
+    ...listAdvice(inputs, code, member),
+  ].join(' ');
 }
 
 /** Names the proxies, links and etcd nodes that have failed. */

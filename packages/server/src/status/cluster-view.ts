@@ -1,13 +1,7 @@
-// Collects the members' reports in a supervisor or member service, and derives the topology and the status document
-// from them.
+// Collects the members' reports in a supervisor or member service, and derives the topology and the inputs of the
+// status document from them.
 
-import {
-  type MemberId,
-  type MemberReport,
-  type Settings,
-  toFailoverConfig,
-  type UnsavedEvent,
-} from '@understudy/core/cluster';
+import { type MemberId, type MemberReport, type Settings, toFailoverConfig } from '@understudy/core/cluster';
 import {
   buildTopology,
   decideUnusedReplicasWarning,
@@ -17,9 +11,8 @@ import {
 } from '@understudy/core/routing';
 import { isPidInUse, isProcessSuspended, monotonicMs } from '@understudy/os';
 import type { StoreWithCurrentState } from '@understudy/store';
-import type { StatusDocument } from '../api/types.ts';
 import { recordLagSample } from './standby-status.ts';
-import { buildStatusDocument, unreachableAfterMs } from './status.ts';
+import { unreachableAfterMs } from './status.ts';
 import type { ReportWithAge, StatusInputs } from './status-inputs.ts';
 
 /**
@@ -34,8 +27,6 @@ export class ClusterView {
     MemberId,
     { readonly report: MemberReport; readonly atMs: number; readonly hasAgentExited: boolean }
   >();
-  /** When each member's agent found that its data cannot be read. */
-  readonly #unreadableAtMs = new Map<MemberId, number>();
   /** The start times of each member's latest postmaster and of the one before it. */
   readonly #startTimesMs = new Map<MemberId, readonly [latest: number, previous: number | undefined]>();
   #unusedReplicasWarning: UnusedReplicasWarning | null = null;
@@ -52,16 +43,7 @@ export class ClusterView {
     const [latestStartMs] = this.#startTimesMs.get(report.id) ?? [];
     if (report.startedAtMs && report.startedAtMs !== latestStartMs)
       this.#startTimesMs.set(report.id, [report.startedAtMs, latestStartMs]);
-    // The last report from before the alarm may arrive after it.
-    if (atMs - (this.#unreadableAtMs.get(report.id) ?? atMs) > this.#unreachableAfterMs)
-      this.#unreadableAtMs.delete(report.id);
     recordLagSample(this.#lagTracker, this.#store.current.state.rule, report, atMs);
-  }
-
-  /** Records the alarm of an agent that cannot publish reports. Ignores all other events. */
-  recordEvent({ kind, member, inputs }: UnsavedEvent): void {
-    if (kind === 'alarm' && member !== null && inputs['code'] === 'data-unreadable')
-      this.#unreadableAtMs.set(member, monotonicMs());
   }
 
   /** Records that the member's agent has exited, so that its last report no longer counts as current. */
@@ -73,7 +55,6 @@ export class ClusterView {
   removeMember(id: MemberId): void {
     this.#latestReports.delete(id);
     this.#startTimesMs.delete(id);
-    this.#unreadableAtMs.delete(id);
   }
 
   reports(): ReadonlyMap<MemberId, MemberReport> {
@@ -102,22 +83,29 @@ export class ClusterView {
     return buildTopology(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);
   }
 
-  /** Builds the status document. `local` holds the inputs that are available only in this process. */
-  status(
+  /** Returns the inputs of the status document. `local` holds those that are available only in this process. */
+  collectStatusInputs(
     local: Pick<
       StatusInputs,
-      'agentPids' | 'router' | 'parts' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact' | 'operationInputs'
+      | 'agentPids'
+      | 'router'
+      | 'parts'
+      | 'endpoints'
+      | 'dataDirectory'
+      | 'archive'
+      | 'storeContact'
+      | 'operationInputs'
+      | 'supervisorAlarms'
     >,
-  ): StatusDocument {
+  ): StatusInputs {
     const nowMs = monotonicMs();
     const { state } = this.#store.current;
     const hasReplicas = Object.values(state.members).filter(({ applyDelayMs }) => applyDelayMs === 0).length > 1;
     this.#unusedReplicasWarning = hasReplicas
       ? decideUnusedReplicasWarning(this.#unusedReplicasWarning, local.router.traffic?.readRoutes.recent ?? {}, nowMs)
       : null;
-    return buildStatusDocument({
+    return {
       ...local,
-      unreadableMembers: [...this.#unreadableAtMs.keys()],
       isPrimaryRunningHere: this.#isSilentPrimaryRunningHere(local.storeContact?.member),
       state,
       unusedReplicasWarning: this.#unusedReplicasWarning?.message,
@@ -130,7 +118,7 @@ export class ClusterView {
       // This process may have recorded the first primary before it created this view.
       managedSinceMs: performance.timeOrigin,
       supervisorPid: process.pid,
-    });
+    };
   }
 
   /** `localMember` is undefined if all members run on this machine. */

@@ -9,7 +9,7 @@ import {
   maxLsn,
   type ServerReport,
 } from '@understudy/core/cluster';
-import type { OperationInputs } from '@understudy/core/failover';
+import type { AlarmDetails, OperationInputs } from '@understudy/core/failover';
 import type { LagTracker, Topology } from '@understudy/core/routing';
 import type { EtcdProblem } from '@understudy/store/etcd';
 import type { RouterStatus, StatusDocument } from '../api/types.ts';
@@ -45,6 +45,14 @@ export interface ClusterParts {
   readonly failedEtcdNodes: readonly (readonly [name: string, why: string])[];
 }
 
+export interface RaisedAlarm {
+  /** An agent of another version may report a code that this one does not know. */
+  readonly code: string;
+  /** A member, a proxy or an etcd node. */
+  readonly member: string;
+  readonly details?: AlarmDetails | undefined;
+}
+
 /** Everything that the status document is computed from. */
 export interface StatusInputs {
   readonly state: ClusterState;
@@ -71,8 +79,8 @@ export interface StatusInputs {
   readonly archive: ArchiveStatus | null;
   /** Null if the cluster state is stored in the supervisor process instead of etcd. */
   readonly storeContact: StoreContact | null;
-  /** The members whose agents have found an unreadable control file. */
-  readonly unreadableMembers?: readonly MemberId[];
+  /** The alarms that supervisors have raised about their children and their own work. */
+  readonly supervisorAlarms?: readonly RaisedAlarm[];
   /** True if the primary's agent is silent, but its postmaster runs on this machine. */
   readonly isPrimaryRunningHere?: boolean;
   /** The input for checking the advised operations. Without it, alarms advise no operation. */

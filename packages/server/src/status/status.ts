@@ -30,11 +30,9 @@ import {
   fillPlaceholders,
   findAlarm,
   findRefusal,
-  formatAlarm,
   getSimulatedLagMs,
   isDelayingReplay,
   isFarBehindInReplay,
-  listAlarmAdvice,
   listPendingMembers,
   listPendingRestart,
   listRollbackMembers,
@@ -43,7 +41,7 @@ import {
 } from '@understudy/core/failover';
 import { findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
-import { listOtherAlarms, listStorageAlarms } from './alarms.ts';
+import { describeAlarm, listAdvice, listOtherAlarms, listStorageAlarms } from './alarms.ts';
 import { describeSilentPrimary } from './silent-primary.ts';
 import { buildStandbyStatus, computeStandbyHealth, findSourceLsnForLag } from './standby-status.ts';
 import {
@@ -124,19 +122,15 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
-    alarms: alarms.map(({ member, code, details }) => ({
-      member,
-      code,
-      message: [formatAlarm(findAlarm(code), { ...details, member }), ...listAdvice(inputs, code, member)].join(' '),
+    alarms: alarms.map(alarm => ({
+      member: alarm.member,
+      code: alarm.code,
+      message: describeAlarm(inputs, alarm, alarms),
     })),
     ...buildRefusals(inputs, members, ready ? undefined : summary),
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
-}
-
-function listAdvice({ operationInputs }: StatusInputs, code: string, member: MemberId): readonly string[] {
-  return operationInputs ? listAlarmAdvice(code, member, operationInputs) : [];
 }
 
 function buildRefusals(

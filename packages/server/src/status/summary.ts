@@ -2,6 +2,7 @@
 // is.
 
 import { awaitsIndexRebuild, formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
+import { findAlarm } from '@understudy/core/failover';
 import { describeOutage } from '@understudy/core/routing';
 import type { MemberStatus } from '../api/types.ts';
 import { formatStandbySummary } from './standby-status.ts';
@@ -78,6 +79,8 @@ function describeCluster(inputs: StatusInputs, facts: SummaryFacts): string {
     ? `${primary} is advancing its sequences, and a write waits for those of its database. `
     : '';
   const prefix = `${problems === '' ? '' : `${problems}. `}${advance}`;
+  if (inputs.reports.get(primary)?.report.findings?.some(({ code }) => findAlarm(code).stopsWrites))
+    return `${prefix}${headline}, but WRITES FAIL; see the alarm.`;
   return areWritesBlocked
     ? `${prefix}${describeBlockedWrites(inputs, primary)}`
     : `${prefix}${headline}; ${describeDurability(inputs, facts)}.`;

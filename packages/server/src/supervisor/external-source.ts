@@ -6,7 +6,7 @@ import { sleep } from '@understudy/os';
 import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import { createPolledTopology, fetchPatroniMembers, type ServerDiscoveryConfig } from '@understudy/router';
 import type { SourcedSettings } from '../settings/load.ts';
-import { logAlarmsAndReads } from './external-proxy-monitor.ts';
+import { logReads } from './proxy-monitor.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
 import type { RouterService } from './router-service.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
@@ -62,9 +62,9 @@ export async function openExternalSource(
         throw new Error(`The password file no longer has a password for ${next.router.user}.`);
       return toAccess(next, decisions);
     },
-    onEvent: ({ kind, message }) => (kind === 'router-warning' || kind === 'alarm' ? log.warn(message) : info(message)),
+    onEvent: ({ kind, message }) => (kind === 'router-warning' ? log.warn(message) : info(message)),
     async run(router, ended) {
-      await Promise.all([logAlarmsAndReads(router.process, log, ended), followLimit(router, decisions, ended)]);
+      await Promise.all([logReads(router.process, log, ended), followLimit(router, decisions, ended)]);
     },
   };
 }

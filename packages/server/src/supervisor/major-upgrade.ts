@@ -63,9 +63,9 @@ import { checkNewCopy } from '../provision/upgrade/new-copy.ts';
 import { checkRollback } from '../provision/upgrade/rollback-check.ts';
 import type { SourcedSettings } from '../settings/load.ts';
 import type { TlsFiles } from '../settings/service.ts';
+import type { AlarmSetter } from '../status/alarms.ts';
 import type { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
-import { createAlarmReporter } from './processes/alarm-reporter.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares, spawnSpares } from './processes/spawn-program.ts';
 
@@ -89,6 +89,7 @@ export interface UpgradeMachine extends PostgresInstallation, SourcedSettings {
 export interface UpgradeControls {
   readonly view: ClusterView;
   readonly status: () => StatusDocument;
+  readonly setAlarm: AlarmSetter;
   readonly operatorSettings: () => PostgresSettings;
   /** Stops the member's agent and server. */
   readonly stopMember: (id: MemberId) => Promise<void>;
@@ -110,7 +111,6 @@ export class MajorUpgradeRunner {
   readonly #machine: UpgradeMachine;
   readonly #controls: UpgradeControls;
   readonly #steps = new SerialQueue();
-  readonly #reportAlarm = createAlarmReporter(event => this.#machine.events.append(event));
   readonly #held = new Set<MemberId>();
   #current: { readonly key: string; readonly ended: AbortController } | null = null;
   #checked: CheckedUpgrade | null = null;
@@ -211,7 +211,7 @@ export class MajorUpgradeRunner {
   }
 
   async #runUntilDone(step: Step): Promise<void> {
-    const { localMember } = this.#machine;
+    const member = this.#machine.localMember ?? step.primary ?? '';
     for (; !step.signal.aborted; await sleep(STEP_RETRY_MS, step.signal)) {
       try {
         await this.#run(step);
@@ -220,11 +220,11 @@ export class MajorUpgradeRunner {
         clearInterval(this.#heartbeat);
         const why = this.#describe(error);
         if (isCancellable(step.upgrade.step)) return await this.#update(step, state => failUpgradeStep(state, why));
-        if (!step.signal.aborted) this.#reportAlarm('upgrade-stalled', localMember, { step: step.upgrade.step, why });
+        if (!step.signal.aborted) this.#controls.setAlarm('upgrade-stalled', member, { step: step.upgrade.step, why });
         if (step.upgrade.step !== 'roll-back') await this.#update(step, state => failUpgradeStep(state, why));
       }
     }
-    if (!this.#isStopped) this.#reportAlarm('upgrade-stalled', localMember, null);
+    if (!this.#isStopped) this.#controls.setAlarm('upgrade-stalled', member, null);
   }
 
   #describe(error: unknown): string {

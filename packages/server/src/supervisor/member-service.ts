@@ -31,12 +31,13 @@ import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
+import type { RaisedAlarm } from '../status/status-inputs.ts';
 import { listRemoteRouters } from './activity-sources.ts';
 import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
-import { parseMemberSettings, parseRemoteEvent } from './proxy-messages.ts';
+import { parseAlarms, parseMemberSettings, parseRemoteEvent } from './proxy-messages.ts';
 import { buildClusterAccess, buildProxyOptions } from './proxy-options.ts';
 import { EVENTS_TOPIC, HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
@@ -60,6 +61,7 @@ export interface ServiceContext {
 }
 
 const SETTINGS_TOPIC = 'settings';
+const ALARMS_TOPIC = 'alarms';
 const SETTINGS_REPORT_INTERVAL_MS = 1000;
 
 /** The resources of a member whose startup checks have passed. */
@@ -98,6 +100,7 @@ export async function superviseMember(
   const { settings } = config;
   store.useAttemptTimeout(getEtcdAttemptTimeoutMs(settings));
   if (stopSignal.aborted) return;
+  const remoteAlarms = new Map<string, readonly RaisedAlarm[]>();
   const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();
   const partsMonitor = new PartsMonitor(store, routers, settings.expectsProxy);
@@ -112,6 +115,7 @@ export async function superviseMember(
     agentOptions: (_, provider) => buildAgentOptionsForAllSecrets(config, { ...resources, provider }),
     remoteRouters: routers,
     remoteSettings,
+    remoteAlarms,
     parts: () => partsMonitor.parts,
     listRemoteRouters: async () => {
       const access = buildClusterAccess([secrets.current], machineTls && (await readTlsFiles(machineTls)));
@@ -168,6 +172,8 @@ export async function superviseMember(
     const report = supervisor.settingsReport;
     if (!isDeepStrictEqual(report, remoteSettings.get(name)))
       store.publishTopicMessage(SETTINGS_TOPIC, name, report).catch(() => undefined);
+    if (!isDeepStrictEqual(supervisor.ownAlarms, remoteAlarms.get(name) ?? []))
+      store.publishTopicMessage(ALARMS_TOPIC, name, supervisor.ownAlarms).catch(() => undefined);
   }, SETTINGS_REPORT_INTERVAL_MS);
   const stopWatchers = [
     () => clearInterval(settingsTimer),
@@ -178,8 +184,12 @@ export async function superviseMember(
         routers.onTopicMessage(message);
         notifyIfDrained();
       } else if (message.topic === HEARTBEATS_TOPIC) routers.onHeartbeat(message);
-      else if (message.topic === EVENTS_TOPIC && message.from !== name)
-        events.appendWithoutBroadcast(parseRemoteEvent(message.content));
+      else if (message.topic === ALARMS_TOPIC) remoteAlarms.set(message.from, parseAlarms(message.content ?? []));
+      else if (message.topic === EVENTS_TOPIC && message.from !== name) {
+        const event = parseRemoteEvent(message.content);
+        // Each member logs the alarms of its own status. An earlier release also sends them.
+        if (event.kind !== 'alarm' && event.kind !== 'alarm-cleared') events.appendWithoutBroadcast(event);
+      }
     }),
     store.watch({
       onState: ({ state }) => (state.members[name] ? notifyIfDrained() : void supervisor.stop()),

@@ -21,6 +21,7 @@ import type { ClientsResponse } from '@understudy/proxy/activity';
 import * as z from 'zod';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
+import type { RaisedAlarm } from '../status/status-inputs.ts';
 
 const [count, text] = [z.number(), z.string()];
 const counts = z.record(text, count);
@@ -180,6 +181,11 @@ export function parseRouterReport(content: unknown): CheckedRouterReport {
       : { clients: 0, reads: {}, writes: 0, held: 0, pid: null, outages: ["The router's report is not valid."] };
   return { ...progressSchema.parse(fields), address, status };
 }
+
+const alarmsSchema = z.array(z.object({ code: text, member: text, details: eventSchema.shape.inputs }));
+
+/** Parses the alarms that a member's supervisor has raised. Throws `ZodError`. */
+export const parseAlarms = (content: unknown): readonly RaisedAlarm[] => alarmsSchema.parse(content);
 
 /** Drops an `id`, which only the receiver's log assigns. Throws `ZodError`. */
 export function parseRemoteEvent(content: unknown): UnsavedEvent {

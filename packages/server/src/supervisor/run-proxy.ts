@@ -19,6 +19,7 @@ import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress, toConnectable } from './listen-address.ts';
 import type { ServiceContext } from './member-service.ts';
 import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
+import { logAlarms } from './proxy-monitor.ts';
 import { RouterService, type RouterSource } from './router-service.ts';
 import { type ActivatedSocket, withActivatedSocketAddress } from './socket-activation.ts';
 
@@ -109,6 +110,7 @@ export async function runProxy(
         ? `The proxy listens on ${formatAddress(settings)}`
         : `Proxy ${name} listens on port ${settings.port}`;
     info(`${where}${socket === null ? '' : ', which systemd holds open'}.`);
+    void logAlarms(started.process, context.log, ended.signal);
     await Promise.race([
       source.run(started, ended.signal),
       whenBlocked,

@@ -8,6 +8,7 @@ import {
   type ClusterState,
   groupByVersion,
   type MemberId,
+  type MemberReport,
   type MemberSpec,
   type SoftwareList,
   type StoreListener,
@@ -15,7 +16,6 @@ import {
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
-import { listAlarmAdvice } from '@understudy/core/failover';
 import { isLoopback } from '@understudy/core/routing';
 import { isAccessible, monotonicMs, sleep } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
@@ -44,17 +44,19 @@ import type { SourcedSettings } from '../settings/load.ts';
 import { listNamedPolicy, withAgreedPolicy, withClusterTimings } from '../settings/policy.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
+import { AlarmEvents } from '../status/alarm-events.ts';
+import type { AlarmSetter } from '../status/alarms.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
-import type { ClusterParts, StoreContact } from '../status/status-inputs.ts';
+import { buildStatusDocument } from '../status/status.ts';
+import type { ClusterParts, RaisedAlarm, StatusInputs, StoreContact } from '../status/status-inputs.ts';
 import { toRouterSource } from './activity-sources.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MajorUpgradeRunner, type UpgradeMachine } from './major-upgrade.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
-import { createAlarmReporter } from './processes/alarm-reporter.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
 import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
@@ -84,6 +86,8 @@ export interface SupervisorOptions extends UpgradeMachine, Partial<Pick<Prepared
   readonly remoteRouters: RouterRegistry | null;
   /** The settings of the members on other machines, by name. */
   readonly remoteSettings?: ReadonlyMap<string, ProcessSettings>;
+  /** The `ownAlarms` of the supervisors on other machines, by member. */
+  readonly remoteAlarms?: ReadonlyMap<string, readonly RaisedAlarm[]>;
   /** Asks those routers for their clients. */
   readonly listRemoteRouters?: ActivitySources['routers'];
   readonly infrastructureProbes: InfrastructureProbes;
@@ -130,7 +134,8 @@ export class Supervisor {
   #stopping: Promise<void> | null = null;
   /** Why a child cannot be started again. */
   #obstacle: string | null = null;
-  readonly #reportAlarm = createAlarmReporter(event => this.#emit(event));
+  readonly #ownAlarms = new Map<string, RaisedAlarm>();
+  readonly #alarmEvents: AlarmEvents;
   readonly #upgrade: MajorUpgradeRunner;
   readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
   /** What is known about each path at which a restore may have left data. */
@@ -145,7 +150,7 @@ export class Supervisor {
     this.#configured = given;
     this.#archiveSettings = settings;
     this.#view = new ClusterView(store, settings);
-    this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
+    this.#alarmEvents = new AlarmEvents(options.events, () => this.#collectStatusInputs());
     this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
     this.#postgresReloader = new PostgresSettingsReloader(settings.postgres, {
       validatePostgresSettings: next => requireValidPostgresSettings(options, next, options.configPath),
@@ -155,6 +160,7 @@ export class Supervisor {
     this.#upgrade = new MajorUpgradeRunner(options, {
       view: this.#view,
       status: () => this.status(),
+      setAlarm: this.#setAlarm,
       operatorSettings: () => this.#postgresReloader.current,
       stopMember: async id => {
         await this.#pendingWork.get(id);
@@ -207,6 +213,8 @@ export class Supervisor {
       await this.storeAgreedPolicy();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       await this.#runtimeFileWrites.put();
+      // A member service reads the proxies' reports when this method returns. Until then they would count as missing.
+      this.#alarmEvents.start();
       if (remoteRouters === null) await this.#startRouter();
       this.#reportStep('api', `the API listens on port ${this.#api?.port}`);
       if (this.#router === null) return;
@@ -218,9 +226,9 @@ export class Supervisor {
     }
   }
 
-  status(): StatusDocument {
-    const { remoteRouters, apiTls, ports, paths, storeContact } = this.#options;
-    const status = this.#view.status({
+  #collectStatusInputs(): StatusInputs {
+    const { remoteRouters, remoteAlarms, localMember, apiTls, ports, paths, storeContact } = this.#options;
+    return this.#view.collectStatusInputs({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: remoteRouters?.status ?? this.#router?.process.status() ?? STARTING_ROUTER_STATUS,
       parts: this.#options.parts?.(),
@@ -232,7 +240,28 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
       operationInputs: this.operator.checkInputs,
+      supervisorAlarms: [
+        ...this.ownAlarms,
+        ...[...(remoteAlarms ?? [])].flatMap(([id, alarms]) => (id === localMember ? [] : alarms)),
+      ],
     });
+  }
+
+  /** The alarms that this process has raised about its children and its own work. */
+  get ownAlarms(): readonly RaisedAlarm[] {
+    return [...this.#ownAlarms.values()];
+  }
+
+  readonly #setAlarm: AlarmSetter = (code, member, details) => {
+    if (details === null) this.#ownAlarms.delete(`${code} ${member}`);
+    else this.#ownAlarms.set(`${code} ${member}`, { code, member, details });
+  };
+
+  status(): StatusDocument {
+    const { remoteRouters } = this.#options;
+    const status = buildStatusDocument(this.#collectStatusInputs());
+    // Whoever sees an alarm must also find its event.
+    if (status.alarms.length > 0) this.#alarmEvents.check();
     const settingsWarning = describeUnappliedSettings(this.#listProcessSettings());
     return {
       ...status,
@@ -416,6 +445,7 @@ export class Supervisor {
   }
 
   async #stop(): Promise<void> {
+    this.#alarmEvents.stop();
     try {
       await this.#upgrade.stop();
       await this.#options.beforeStop();
@@ -463,7 +493,7 @@ export class Supervisor {
         this.#reconcileArchiver();
       },
       onReport: report => {
-        if (!this.#isLocal(report.id)) this.#view.recordReport(report);
+        if (!this.#isLocal(report.id)) this.#recordReport(report);
         this.#progress.onMemberReport(report);
         this.#reconcileArchiver();
       },
@@ -503,6 +533,12 @@ export class Supervisor {
     return 'checking';
   }
 
+  #recordReport(report: MemberReport): void {
+    this.#view.recordReport(report);
+    // An agent's alarm matters even if it is brief, as that of a damaged replica whose rebuild is quick.
+    if (report.alarms.length > 0 || report.findings) this.#alarmEvents.check();
+  }
+
   #isLocal(id: MemberId): boolean {
     return (this.#options.localMember ?? id) === id;
   }
@@ -521,7 +557,8 @@ export class Supervisor {
           postgres: this.#postgresReloader.current,
         },
         onEvent: event => this.#emit(event),
-        onReport: report => this.#view.recordReport(report),
+        setAlarm: this.#setAlarm,
+        onReport: report => this.#recordReport(report),
         onObstacle: this.#onObstacle,
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
@@ -552,14 +589,14 @@ export class Supervisor {
   #completeRestore(id: MemberId, timeline: number): void {
     const swap = async (directory: string): Promise<void> => {
       await swapInMemberData(this.#options.account, directory, timeline);
-      this.#reportAlarm('restore-stalled', id, null);
+      this.#setAlarm('restore-stalled', id, null);
       const { previous } = restorePaths(directory, timeline);
       this.#emit(
         createUnsavedEvent('cluster-restored', id, `${id} has the restored data. Its previous data is in ${previous}.`),
       );
     };
     this.#withMemberStopped(id, swap, SWAP_RETRY_MS).catch((error: Error) =>
-      this.#reportAlarm('restore-stalled', id, { why: error.message }),
+      this.#setAlarm('restore-stalled', id, { why: error.message }),
     );
   }
 
@@ -697,11 +734,7 @@ export class Supervisor {
     this.#options.progress?.({ kind: 'step', step, state: 'done', message });
   }
 
-  /** An agent's alarm gets its advice here, because only this process can check operations. */
   #emit(event: UnsavedEvent): void {
-    const { kind, member, inputs, message } = event;
-    const advice =
-      kind === 'alarm' && member ? listAlarmAdvice(String(inputs['code']), member, this.operator.checkInputs) : [];
-    this.#options.events.append({ ...event, message: [message, ...advice].join(' ') });
+    this.#options.events.append(event);
   }
 }

@@ -80,8 +80,6 @@ describe('the log', () => {
       'alarm',
       'slot-lost',
       'backup-unproven',
-      'archive-failing',
-      'archive-refused',
       'archive-damaged',
       'archive-gap',
     ]);

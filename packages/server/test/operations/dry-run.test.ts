@@ -28,6 +28,7 @@ import type { ErrorResponse, OperationPlanResponse } from '../../src/api/types.t
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { ClusterView } from '../../src/status/cluster-view.ts';
 import { EventLog } from '../../src/status/event-log.ts';
+import { buildStatusDocument } from '../../src/status/status.ts';
 import { status } from '../support/status.ts';
 
 interface Cluster {
@@ -72,14 +73,16 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     setDataAside: async () => undefined,
     memberPlacement: where === 'here' ? { where, claimPort: async used => Math.max(...used) + 1 } : { where },
     status: () =>
-      refreshed().status({
-        agentPids: new Map(),
-        router: status().router,
-        archive: null,
-        storeContact: null,
-        endpoints: { router: '', http: '' },
-        dataDirectory: directory,
-      }),
+      buildStatusDocument(
+        refreshed().collectStatusInputs({
+          agentPids: new Map(),
+          router: status().router,
+          archive: null,
+          storeContact: null,
+          endpoints: { router: '', http: '' },
+          dataDirectory: directory,
+        }),
+      ),
     reports: () => refreshed().recentReports(),
     processSettings: () => ({}),
     configuredSettings: () => DEFAULT_SETTINGS,

@@ -9,6 +9,7 @@ import {
 
 test.each([
   ['has not reported yet', [], true],
+  ['has no data yet', [report('n1', { kind: 'absent' })], true],
   ['is starting', [report('n1', { kind: 'starting' })], true],
   ['hangs', [report('n1', { kind: 'unresponsive', was: 'primary', forMs: 1 })], false],
   ['runs', healthyReports(), false],

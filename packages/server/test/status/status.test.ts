@@ -2,132 +2,21 @@ import type {
   ClusterState,
   MemberReport,
   PrimaryServerReport,
-  QuorumRule,
   ReplicaServerReport,
   ServerReport,
 } from '@understudy/core/cluster';
-import { buildTopology, LagTracker } from '@understudy/core/routing';
+import { LagTracker } from '@understudy/core/routing';
 import { describe, expect, test } from 'vitest';
-import { makeReport, threeMembers } from '../../../store/test/fixture.ts';
+import { threeMembers } from '../../../store/test/fixture.ts';
 import { checkHealth } from '../../src/api/health.ts';
-import type { RouterStatus } from '../../src/api/types.ts';
 import { buildStatusDocument } from '../../src/status/status.ts';
-import type { ClusterParts, StoreContact } from '../../src/status/status-inputs.ts';
+import type { StoreContact } from '../../src/status/status-inputs.ts';
 import { STARTING_ROUTER_STATUS } from '../../src/supervisor/processes/proxy-process.ts';
 import { RouterRegistry } from '../../src/supervisor/router-registry.ts';
 
-const RULE: QuorumRule = {
-  term: 1,
-  primary: 'n1',
-  cohort: ['n2', 'n3'],
-  acks: 1,
-  timeline: 1,
-  established: true,
-  before: [],
-};
+import { inputsOf, primary, RULE, replica, type Scenario } from './scenario.ts';
 
-const primary = (change: Partial<PrimaryServerReport> = {}): PrimaryServerReport => ({
-  kind: 'primary',
-  timeline: 1,
-  history: [],
-  insertLsn: 0x3000060n,
-  flushLsn: 0x3000060n,
-  senders: [],
-  synchronousNames: '',
-  synchronousNamesInForce: true,
-  ...change,
-});
-
-const replica = (id: string, change: Partial<ReplicaServerReport> = {}): ReplicaServerReport => ({
-  kind: 'replica',
-  timeline: 1,
-  history: [],
-  receiveLsn: 0x3000060n,
-  replayLsn: 0x3000060n,
-  walEnd: null,
-  receiver: { applicationName: `${id}_t1`, streaming: true, lastMessageAgeMs: 1 },
-  replayPaused: false,
-  followsAs: `${id}_t1`,
-  ...change,
-});
-
-interface Scenario {
-  readonly state?: Partial<ClusterState>;
-  readonly servers?: Readonly<Record<string, ServerReport>>;
-  readonly reports?: Readonly<Record<string, Partial<MemberReport>>>;
-  readonly ages?: Readonly<Record<string, number>>;
-  readonly agentsEnded?: readonly string[];
-  readonly lag?: LagTracker;
-  /** The time since n2, which builds the status, last had contact with the store. */
-  readonly silentMs?: number;
-  readonly router?: RouterStatus;
-  readonly parts?: ClusterParts;
-  readonly contact?: Partial<StoreContact>;
-  readonly managedSinceMs?: number;
-  readonly previousStartedAtMs?: number;
-}
-
-/** Returns the status of a healthy three-member cluster, with the given overrides. */
-function statusOf({
-  state: change = {},
-  servers = {},
-  reports = {},
-  ages = {},
-  agentsEnded = [],
-  lag = new LagTracker(),
-  silentMs = 0,
-  contact = {},
-  parts,
-  managedSinceMs = 0,
-  previousStartedAtMs,
-  router = { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
-}: Scenario = {}) {
-  const state: ClusterState = { ...threeMembers(), systemId: '42', rule: RULE, ...change };
-  const all: Record<string, ServerReport> = { n1: primary(), n2: replica('n2'), n3: replica('n3'), ...servers };
-  const latest = new Map(
-    Object.entries(all).map(([id, server]) => [
-      id,
-      makeReport(id, { server, openTerm: id === 'n1' ? 1 : null, postmasterPid: 9, ...reports[id] }),
-    ]),
-  );
-  const drain = state.intent ? { intentId: state.intent.id, untilMs: 0 } : null;
-  return buildStatusDocument({
-    state,
-    topology: buildTopology(state, latest, drain),
-    reports: new Map(
-      [...latest].map(([id, report]) => [
-        id,
-        { report, ageMs: ages[id] ?? 10, hasAgentExited: agentsEnded.includes(id), previousStartedAtMs },
-      ]),
-    ),
-    operationInputs: {
-      state,
-      reports: new Map([...latest].filter(([id]) => (ages[id] ?? 0) <= 2000)),
-      newMemberLocation: 'elsewhere',
-      isRestartRunning: false,
-    },
-    agentPids: new Map([['n1', 77]]),
-    router,
-    ...(parts && { parts }),
-    endpoints: { router: 'postgres://x', http: 'http://y' },
-    lagTracker: lag,
-    nowMs: 10_000,
-    unreachableAfterMs: 2000,
-    replicaTimeoutMs: 5000,
-    managedSinceMs,
-    supervisorPid: 1,
-    dataDirectory: '/data',
-    archive: null,
-    storeContact: {
-      member: 'n2',
-      sinceContactMs: silentMs,
-      problem: 'unreachable',
-      sinceLeadershipProofMs: Number.POSITIVE_INFINITY,
-      ...contact,
-    },
-  });
-}
-
+const statusOf = (scenario?: Scenario) => buildStatusDocument(inputsOf(scenario));
 const memberOf = (scenario: Scenario, id: string) => statusOf(scenario).members.find(m => m.id === id);
 
 describe('a healthy cluster', () => {
@@ -697,3 +586,25 @@ test('a long recovery shows its WAL file, although the agent cannot observe the 
   const reports = { n2: { operation: { kind: 'reconfiguring' } } } as const;
   expect(memberOf({ servers, reports }, 'n2')).toMatchObject({ detail: expect.stringContaining('replaying WAL file') });
 });
+
+test('G14: no part of the status says that writes work while the transaction IDs have run out', () => {
+  const findings = ['vacuum-held-back', 'transaction-ids-exhausted'].map(code => ({ code, words: 'cause' }));
+  const { verdict, summary, alarms } = statusOf({
+    reports: { n1: { findings } },
+    servers: { n2: replica('n2', { replayPaused: true }) },
+  });
+  expect([verdict, summary]).toEqual(['degraded', expect.stringContaining('WRITES FAIL')]);
+  expect(alarms.flatMap(({ message }) => message.match(/Writes \w+/) ?? [])).toEqual(['Writes fail']);
+});
+
+test.each(['read-only-sync', 'read-only-quorum'] as const)(
+  '/%s passes the primary and the synchronous standbys',
+  path => {
+    const status = statusOf({ state: { rule: { ...RULE, cohort: ['n2'] } } });
+    expect(['n1', 'n2', 'n3'].map(member => checkHealth(status, { path, member, maxLagBytes: null }).ok)).toEqual([
+      true,
+      true,
+      false,
+    ]);
+  },
+);

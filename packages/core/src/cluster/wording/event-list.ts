@@ -46,7 +46,6 @@ const RETRIED_KINDS: ReadonlySet<EventKind> = new Set([
   'clone-started',
   'clone-failed',
   'agent-exited',
-  'alarm',
   'intent-refused',
   'router-warning',
   'backup-failed',

@@ -17,6 +17,7 @@ export interface ExternalClusterStatus {
 export type ExternalAlarmCode =
   | 'connections-exhausted'
   | 'router-full'
+  | 'certificate-expires'
   | 'no-primary'
   | 'stale-reads'
   | 'several-primaries'

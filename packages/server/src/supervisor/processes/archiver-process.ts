@@ -12,10 +12,8 @@ import {
 } from '@understudy/archive';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { Store, UnsavedEvent } from '@understudy/core/cluster';
-import { CONDITIONS, formatAlarm } from '@understudy/core/failover';
 import { type IpcLink, openChannel } from '@understudy/store';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
-import { createUnsavedEvent } from './member-process.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 /** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */
@@ -50,8 +48,6 @@ export class ArchiverProcess {
   #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
   #hasArchived = false;
-  /** True from the event of a failure until that of its end, which a restarted archiver would not send. */
-  #isFailureAnnounced = false;
   #missedHeartbeats = 0;
   readonly #watchdog = setInterval(() => this.#restartIfSilent(), HEARTBEAT_INTERVAL_MS).unref();
 
@@ -105,24 +101,15 @@ export class ArchiverProcess {
     this.#missedHeartbeats = 0;
     const { archiver, logDirectory } = this.#options;
     const why = `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
-    const alarm = 'archive-failing';
-    if (this.#status?.alarm !== alarm)
-      this.#emit(createUnsavedEvent(alarm, null, formatAlarm(CONDITIONS[alarm], { why })));
     this.#status = {
       to: archiver.location.replace(/\?.*/s, ''),
       ...UNKNOWN_CONTENTS,
       ...this.#status,
       state: 'failing',
       why,
-      alarm,
+      alarm: 'archive-failing',
     };
     this.#child.kill();
-  }
-
-  #emit(event: UnsavedEvent): void {
-    if (event.kind === 'archive-failing' || event.kind === 'archive-refused') this.#isFailureAnnounced = true;
-    if (event.kind === 'archive-recovered') this.#isFailureAnnounced = false;
-    this.#options.onEvent(event);
   }
 
   #onStart(link: IpcLink): void {
@@ -133,14 +120,12 @@ export class ArchiverProcess {
     control.onMessage(message => {
       const received = message as MessageFromArchiver;
       if (received.kind === 'event') {
-        this.#emit(received.event);
+        this.#options.onEvent(received.event);
         return;
       }
       if (control !== this.#controlChannel) return;
       this.#missedHeartbeats = 0;
-      const { alarm, newestAtMs, state, to } = received.status;
-      if (this.#isFailureAnnounced && state === 'archiving')
-        this.#emit(createUnsavedEvent('archive-recovered', null, `WAL is archived to ${to} again.`));
+      const { alarm, newestAtMs } = received.status;
       this.#hasArchived ||= newestAtMs !== null;
       // A restart of the archiver does not end an alarm. Only success does.
       if (!this.#status?.alarm || alarm || newestAtMs !== null) this.#status = received.status;

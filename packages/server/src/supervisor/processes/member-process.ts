@@ -6,7 +6,7 @@ import type { AgentOptions, MessageFromAgent, MessageToAgent } from '@understudy
 import { openMachineFiles, serveMachineFiles } from '@understudy/agent';
 import type { MemberReport, MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import { type IpcLink, openChannel, serveStore } from '@understudy/store';
-import { type AlarmReporter, createAlarmReporter } from './alarm-reporter.ts';
+import type { AlarmSetter } from '../../status/alarms.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
 export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'onObstacle'> {
@@ -17,6 +17,7 @@ export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'on
   /** Called with each report before the store gets it, so that health checks do not depend on the store. */
   readonly onReport: (report: MemberReport) => void;
   readonly onEvent: (event: UnsavedEvent) => void;
+  readonly setAlarm: AlarmSetter;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
@@ -28,7 +29,6 @@ export interface MemberProcessOptions extends Pick<SupervisedProcessOptions, 'on
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
-  readonly #reportAlarm: AlarmReporter;
   #controlChannel: IpcLink | null = null;
   #agentOptions: AgentOptions;
 
@@ -36,7 +36,6 @@ export class MemberProcess {
     this.#options = options;
     this.#agentOptions = options.agent;
     const { spec, onEvent, onAgentExit } = options;
-    this.#reportAlarm = createAlarmReporter(onEvent);
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
       programPath: 'agent/main',
@@ -98,10 +97,12 @@ export class MemberProcess {
     // When the timeout expires, the agent stops its server by force. The extra time lets the agent do that, so that
     // only a stuck agent is killed.
     await this.#child.stop(timeoutMs + 5000);
+    for (const code of ['agent-failing', 'data-unreadable'] as const)
+      this.#options.setAlarm(code, this.#options.spec.id, null);
   }
 
   #onStart(link: IpcLink, pid: number): void {
-    const { spec, store, onEvent } = this.#options;
+    const { spec, store, onEvent, setAlarm } = this.#options;
     const control = openChannel(link, 'control');
     this.#controlChannel = control;
     let hasFailed = false;
@@ -111,12 +112,15 @@ export class MemberProcess {
         case 'event':
           onEvent(received.event);
           return;
+        case 'data-unreadable':
+          setAlarm('data-unreadable', spec.id, received.why === null ? null : { why: received.why });
+          return;
         case 'stopping':
           this.#child.extendStopTimeout();
           return;
         case 'failed':
           hasFailed = true;
-          this.#reportAlarm('agent-failing', spec.id, { why: received.message });
+          setAlarm('agent-failing', spec.id, { why: received.message });
           return;
         // These messages need no handling. To detect that a member was removed, the parent watches the cluster state
         // instead.
@@ -129,7 +133,7 @@ export class MemberProcess {
     });
     const onReport = (report: MemberReport): void => {
       // An agent that has failed can still send a report before it exits.
-      if (!hasFailed) this.#reportAlarm('agent-failing', spec.id, null);
+      if (!hasFailed) setAlarm('agent-failing', spec.id, null);
       this.#options.onReport(report);
     };
     serveStore(store, openChannel(link, 'store'), { id: spec.id, onReport });

@@ -8,7 +8,6 @@ import { isDeepStrictEqual } from 'node:util';
 import { pick, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import {
   type Address,
-  describeFullRouter,
   type ExternalClusterStatus,
   type FullRouter,
   findLargestGroup,
@@ -23,7 +22,6 @@ import { type IpcLink, notifyListeners, openChannel, serveStore } from '@underst
 import type { RouterStatus } from '../../api/types.ts';
 import { type MessageFromProxy, type MessageToProxy, type StoreTopologyConfig } from '../../proxy-process/messages.ts';
 import { Watchdog } from '../../proxy-process/watchdog.ts';
-import { createAlarmReporter } from './alarm-reporter.ts';
 import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
 
@@ -78,7 +76,6 @@ export class ProxyProcess {
   #isListening = false;
   #hasExited = false;
   #failedStarts = 0;
-  readonly #reportAlarm = createAlarmReporter(event => this.#options.onEvent(event));
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
   #expiringCertificate: string | null = null;
@@ -152,11 +149,9 @@ export class ProxyProcess {
 
   #checkCertificates(): void {
     const { tls, serverTls } = this.#proxyOptions;
-    const why =
+    this.#expiringCertificate =
       (tls && describeExpiry(tls, Date.now())) ??
       (serverTls && 'cert' in serverTls ? describeExpiry(serverTls, Date.now()) : null);
-    this.#reportAlarm('certificate-expires', null, why === null ? null : { why, member: 'the router' });
-    this.#expiringCertificate = why;
   }
 
   /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
@@ -268,16 +263,9 @@ export class ProxyProcess {
   }
 
   #onStats({ full, ...stats }: ProxyStats): void {
-    const [previous, largest] = [this.#full, full && findLargestGroup(full.groups)];
+    const largest = full && findLargestGroup(full.groups);
     this.#stats = stats;
     this.#full = full && largest && { maxClients: full.maxClients, largest };
-    // The cause has the number of clients, and each change of it would be another event.
-    if (previous && this.#full) return;
-    this.#reportAlarm(
-      'router-full',
-      null,
-      this.#full ? describeFullRouter(this.#full, this.#proxyOptions.name ?? '') : null,
-    );
   }
 
   #onMessage(message: MessageFromProxy): void {

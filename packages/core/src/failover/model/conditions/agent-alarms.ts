@@ -266,6 +266,7 @@ const SERVER_PROBLEM_ALARMS = {
     remedy: 'Make an intact replica the primary; {member} is then rebuilt from it. Without one, restore a backup.',
     cleared:
       'The corrupt table or index on the primary {member} was checked again, and is now intact or no longer exists. If nobody has repaired or dropped it, check the disk and memory of that machine.',
+    isFoundLate: true,
     advice: ['switch-over'],
     guide: 'damage',
   },
@@ -338,7 +339,16 @@ const SERVER_PROBLEM_ALARMS = {
     remedy:
       'End the session (`understudy activity list`, then `understudy activity terminate ID`), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
     cleared: 'Nothing on {member} holds back VACUUM any more.',
+    isFoundLate: true,
     guide: 'clients',
+  },
+  'transaction-ids-exhausted': {
+    problem: 'The primary {member} has run out of transaction IDs.',
+    effect: 'Writes fail in all databases, and a failover would not help. Reads work.',
+    remedy:
+      'End old transactions, prepared transactions and replication slots that hold back VACUUM. Then run VACUUM, without FULL, as a superuser in the database that the cause names.',
+    cleared: 'The primary {member} assigns transaction IDs again.',
+    stopsWrites: true,
   },
   'maintenance-failing': {
     problem: 'A step of the background maintenance on {member} keeps failing.',
@@ -346,6 +356,7 @@ const SERVER_PROBLEM_ALARMS = {
       `${NOT_AFFECTED} The other steps go on. Until this one works, WAL or dead rows may pile up, or a problem may go unreported.` as string,
     remedy: 'Remove the cause; the step is retried automatically.',
     cleared: 'No step of the maintenance on {member} is failing any more.',
+    isFoundLate: true,
     advice: ['restart-for-slot'],
   },
   'certificate-expires': {
@@ -354,7 +365,7 @@ const SERVER_PROBLEM_ALARMS = {
       'Writes and reads work until then. Afterwards, the connections that depend on it are refused: logins, replication or etcd.',
     remedy:
       'Replace the certificate. For those of the machines, run `understudy init --renew`, and copy machine.crt and machine.key to each machine.',
-    cleared: 'The certificate of {member} was renewed.',
+    cleared: 'No certificate is about to expire any more.',
     title: 'A certificate expires',
     warning: 'The certificate {file} {when}. Without a new one, connections will be refused.',
   },
@@ -365,6 +376,7 @@ const SERVER_PROBLEM_ALARMS = {
     remedy:
       'Remove the cause (`understudy logs {member}`); PostgreSQL tries again within a minute. End a command that hangs. After a major upgrade, prepare the repository for the new version, as with `pgbackrest stanza-upgrade`.',
     cleared: 'WAL on {member} is no longer stuck waiting for archive_command or archive_library.',
+    isFoundLate: true,
     guide: 'backup-tools',
   },
   'slot-near-limit': {
@@ -412,10 +424,10 @@ const SERVER_PROBLEM_ALARMS = {
 export const AGENT_ALARMS: Alarms<
   typeof PRIMARY_ALARMS & typeof STANDBY_ALARMS & typeof MEMBER_ALARMS & typeof SERVER_PROBLEM_ALARMS
 > = {
-  ...defineAlarms(PRIMARY_ALARMS, { subject: 'leader', guide: 'failover' }),
-  ...defineAlarms(STANDBY_ALARMS, { subject: 'leader', guide: 'standby' }),
-  ...defineAlarms(MEMBER_ALARMS),
-  ...defineAlarms(SERVER_PROBLEM_ALARMS),
+  ...defineAlarms(PRIMARY_ALARMS, { source: 'decision', subject: 'leader', guide: 'failover', stopsWrites: true }),
+  ...defineAlarms(STANDBY_ALARMS, { source: 'decision', subject: 'leader', guide: 'standby' }),
+  ...defineAlarms(MEMBER_ALARMS, { source: 'decision' }),
+  ...defineAlarms(SERVER_PROBLEM_ALARMS, { source: 'maintenance' }),
 };
 
 export type AgentAlarmCode = keyof typeof AGENT_ALARMS;

@@ -1,5 +1,4 @@
-// The rows of the table of conditions that the archiver raises. They have a file of their own, so that the archiver's
-// bundle has no other texts.
+// The rows of the table of conditions that the archiver raises.
 
 import { type Alarms, defineAlarms, NOT_AFFECTED } from './condition.ts';
 
@@ -24,6 +23,7 @@ const ROWS = {
       `${NOT_AFFECTED} A restore still works from an earlier backup, but takes longer and longer, and the archive grows.` as string,
     remedy: 'Remove the cause. The backup is retried every minute.',
     cleared: 'A base backup has succeeded.',
+    isFoundLate: true,
   },
   'archive-refused': {
     problem:
@@ -36,4 +36,4 @@ const ROWS = {
   },
 } as const;
 
-export const ARCHIVE_ALARMS: Alarms<typeof ROWS> = defineAlarms(ROWS, { guide: 'backups' });
+export const ARCHIVE_ALARMS: Alarms<typeof ROWS> = defineAlarms(ROWS, { source: 'archiver', guide: 'backups' });

@@ -14,7 +14,7 @@ export interface Alarm {
   readonly effect: string;
   /** Names no operation that could be refused. Those belong in `advice`. */
   readonly remedy: string;
-  /** The message for when the problem is gone. `formatAlarmEnding` words all other ways in which an alarm ends. */
+  /** The message for when the problem is gone. Status words all other ways in which an alarm ends. */
   readonly cleared: string;
   /** The operations that follow the remedy, each while its own check allows it. */
   readonly advice?: readonly AdviceName[];
@@ -22,6 +22,12 @@ export interface Alarm {
   readonly guide?: GuideName;
   /** Set if the alarm is about the primary or the standby leader, and not about the member that raises it. */
   readonly subject?: 'leader';
+  /** The part that finds the problem. While that part is away, the alarm's absence is no good news. */
+  readonly source?: 'decision' | 'maintenance' | 'archiver' | 'router';
+  /** After a restart, the check can need minutes to find the problem again. */
+  readonly isFoundLate?: true;
+  /** Writes fail or hang. Status then omits the effects of other alarms, which assume that all else works. */
+  readonly stopsWrites?: true;
   /** The alarm is about failed attempts to start or rebuild the server. Its cause is the last such failure. */
   readonly isRetried?: true;
   /** The problem may clear up by itself or be repaired quickly, so an agent's maintenance reports it with a delay. */
@@ -59,7 +65,7 @@ export type Alarms<Rows> = { readonly [Code in keyof Rows]: Rows[Code] & Alarm }
 /** Gives the rows the severity `alarm`, and the attributes of `shared` that they lack. */
 export function defineAlarms<Rows extends Record<string, Omit<Alarm, 'severity'>>>(
   rows: Rows,
-  shared: Pick<Alarm, 'subject' | 'guide'> = {},
+  shared: Pick<Alarm, 'subject' | 'guide' | 'source' | 'stopsWrites'> = {},
 ): Alarms<Rows> {
   return addToRows(rows, { severity: 'alarm', ...shared }) as Alarms<Rows>;
 }
@@ -78,7 +84,7 @@ export function formatAlarm(
   details: AlarmDetails,
 ): string {
   const cause = details['why'] ? ` Cause: ${String(details['why']).replace(/\.$/, '')}.` : '';
-  const rest = remedy === undefined ? '' : ` ${effect} What to do: ${remedy}`;
+  const rest = remedy === undefined ? '' : `${effect === undefined ? '' : ` ${effect}`} What to do: ${remedy}`;
   return fillPlaceholders(problem, details) + cause + fillPlaceholders(rest, details);
 }
 

@@ -66,6 +66,7 @@ const SUPERVISOR_ALARMS = {
     remedy:
       "`understudy activity list` shows the clients that hold the connections. End long transactions and pinned sessions with `understudy activity terminate ID`, or all of an application's with `--application NAME`. Or raise the limit that the clients' error names.",
     cleared: 'Clients get connections to {member} again.',
+    source: 'router',
     guide: 'clients',
   },
   'catalog-unreadable': {
@@ -75,6 +76,7 @@ const SUPERVISOR_ALARMS = {
     remedy:
       '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
     cleared: 'The router can read the system catalogs again.',
+    source: 'router',
   },
   'router-cut-off': {
     problem: '{router} cannot connect to {member}, although {member} is running.',
@@ -83,6 +85,7 @@ const SUPERVISOR_ALARMS = {
     remedy:
       "Check the network and the firewall between the two, and the router's certificate and password. Until then, send clients to another proxy.",
     cleared: '{router} reaches {member} again.',
+    source: 'router',
   },
   'router-full': {
     problem: '{router} has reached proxy.maxClients, and refuses new clients.',
@@ -90,6 +93,7 @@ const SUPERVISOR_ALARMS = {
     remedy:
       '`understudy activity list` shows the clients. If the largest user has leaked its connections, end them with `understudy activity terminate {filter}`. Otherwise raise proxy.maxClients.',
     cleared: '{router} accepts new clients again.',
+    source: 'router',
     guide: 'full-router',
   },
   'no-proxy': {
@@ -104,13 +108,13 @@ const SUPERVISOR_ALARMS = {
     effect: 'Writes and reads need another proxy, unless only its link to etcd is broken.',
     remedy:
       'Check its service, its machine and its connection to etcd. The alarm also ends when a proxy with a new name starts, or after an hour.',
-    cleared: 'The proxy {member} reports again.',
+    cleared: 'The proxy {member} reports again, or is no longer expected.',
   },
   'etcd-node-down': {
     problem: 'The etcd node {member} does not work, or cannot be reached from here.',
     effect: `${NOT_AFFECTED} Without a majority of the etcd nodes there is no failover.` as string,
     remedy: 'Start the node, or replace its machine. `understudy machine status` shows all nodes.',
-    cleared: 'The etcd node {member} works again.',
+    cleared: 'The etcd node {member} works again, or was removed.',
     title: 'An etcd node is down',
     warning: 'The etcd node {name} does not work: {why}. Without a majority of the etcd nodes there is no failover.',
   },
@@ -119,6 +123,7 @@ const SUPERVISOR_ALARMS = {
     effect: 'Writes continue, and other servers take its reads.',
     remedy: 'Check its replay, its long queries, its free connections and its log (`understudy logs {member}`).',
     cleared: 'The replica {member} serves reads again.',
+    source: 'router',
     guide: 'failover',
   },
   'reads-stall': {
@@ -127,6 +132,7 @@ const SUPERVISOR_ALARMS = {
       'Writes and reads work. The router runs the waiting reads elsewhere, and tries {member} again at intervals of up to 30 seconds.',
     remedy: 'Check the disk, the memory and the CPU of the machine of {member}.',
     cleared: 'Reads no longer hang on {member}.',
+    source: 'router',
   },
 } as const;
 
