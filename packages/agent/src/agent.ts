@@ -16,8 +16,8 @@
 
 import {
   type EventKind,
+  getLoginRefusal,
   type MemberReport,
-  PostgresError,
   type PostgresSettings,
   type Store,
   type UnsavedEvent,
@@ -57,7 +57,7 @@ import { OverloadDetector } from './monitoring/overload.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
 import { RemoteApplyMonitor } from './monitoring/remote-apply-monitor.ts';
 import { SaturationMonitor } from './monitoring/saturation.ts';
-import { ServerMonitor } from './monitoring/server-monitor.ts';
+import { isUnreadableData, ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
 import { DataFaultTracker } from './state/data-faults.ts';
@@ -419,7 +419,7 @@ export class Agent {
   #recordObserveResult(error: Error | null): void {
     const failure = error && explainDeniedAccess(error, this.#options.directory);
     const { member } = this.#options;
-    const why = failure instanceof PostgresError && failure.code === 'data-directory-corrupt' ? failure.message : null;
+    const why = failure !== null && isUnreadableData(failure) ? failure.message : null;
     if (why !== this.#whyDataIsUnreadable) this.#deps.onUnreadableData?.(why);
     this.#whyDataIsUnreadable = why;
     if (failure !== null && why === null && failure.message !== this.#lastObserveError?.message)
@@ -452,7 +452,7 @@ export class Agent {
     // PostgreSQL writes a file at every login, so a full disk makes logins fail. In that case only the full disk is
     // reported.
     this.#maintenance.recordLoginRefusal(
-      report.diskFullForMs === undefined ? this.#monitor.loginError : null,
+      report.diskFullForMs === undefined && !getLoginRefusal(report.server) ? this.#monitor.loginError : null,
       this.#monitor.hasNeverResponded,
     );
     this.#updateIdleMode(now);
@@ -551,10 +551,12 @@ export class Agent {
   /**
    * True if the server responded earlier but now refuses the agent's login, which makes the last observation out of
    * date. The agent may still step down in favour of another primary, but must not base other changes on that
-   * observation. Always false on a member that must be cloned again.
+   * observation. Always false on a member that must be cloned again or restarted.
    */
   get #isObservationOutdatedByLoginError(): boolean {
-    return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && this.#maintenance.damage === null;
+    const { loginError, hasNeverResponded } = this.#monitor;
+    if (loginError === null || hasNeverResponded) return false;
+    return this.#maintenance.damage === null && !getLoginRefusal(this.#monitor.report());
   }
 
   #executeDecision({ action, reason, inputs }: AgentDecision): void {

@@ -59,7 +59,8 @@ export class TransitionEventEmitter {
         fault: server.fault,
         was: server.was,
       });
-    if (server.kind === 'unresponsive')
+    // A server that refuses logins has an alarm instead.
+    if (server.kind === 'unresponsive' && !server.refusal)
       this.#emit('server-unresponsive', `PostgreSQL on the ${server.was} ${member} is running, but does not answer.`, {
         forMs: getElapsedMs(server),
         was: server.was,

@@ -149,10 +149,12 @@ async function findPostgresPidsByCwd(
   directory: string,
   processes: readonly ProcessInfo[],
 ): Promise<ReadonlySet<number>> {
+  // A server goes on running after its directory was removed, and Linux then marks the path.
+  const paths = new Set([directory, `${directory} (deleted)`]);
   const found = await Promise.all(
     processes
       .filter(info => info.command === 'postgres')
-      .map(async ({ pid }) => ((await readlink(`/proc/${pid}/cwd`).catch(() => null)) === directory ? pid : null)),
+      .map(async ({ pid }) => (paths.has(await readlink(`/proc/${pid}/cwd`).catch(() => '')) ? pid : null)),
   );
   return new Set(found.filter(pid => pid !== null));
 }

@@ -22,6 +22,7 @@ export {
 } from './instance/failure-cause.ts';
 export { fenceServer, killLeftoverServer, removeMemberDirectory } from './instance/fence.ts';
 export { logFileInFormat, readLogFromOffset, readLogSize } from './instance/log-file.ts';
+export { findLoginFault, type LoginFault } from './instance/login-fault.ts';
 export { createScramVerifier, passwordMatchesVerifier } from './instance/managed-roles.ts';
 export {
   findMissingNeededLibraries,

@@ -28,6 +28,7 @@ import {
   type ServerStartRole,
   sourceServerEndpoint,
 } from '@understudy/postgres/instance';
+import { isUnreadableData } from '../monitoring/server-monitor.ts';
 import type { ActionContext } from './context.ts';
 import { describeFailedAction } from './failure-message.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
@@ -161,7 +162,8 @@ export class ActionExecutor {
       // result.
       await this.#context.monitor.observeAfterChange();
     } catch (error) {
-      this.#recordFailure(action, error);
+      // Unreadable data has its own alarm, and does not mean that the action has failed.
+      if (!isUnreadableData(error)) this.#recordFailure(action, error);
     } finally {
       this.#operation = null;
       this.#abortController = null;

@@ -127,6 +127,8 @@ async function moveDataDirectoryAside(context: ActionContext, symptom?: string):
   const { server } = context;
   const { paths } = server.spec;
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+  // An agent cannot attach to a server whose directory was emptied, and so does not know its PID.
+  await server.fence();
   const { missingLocation } = await saveWalLocation(paths);
   if (missingLocation !== null)
     context.emit(

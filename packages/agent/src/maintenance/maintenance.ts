@@ -12,6 +12,7 @@
 import {
   type ClusterState,
   type EventKind,
+  getLoginRefusal,
   listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
@@ -144,6 +145,7 @@ export class ServerMaintenance {
     if (server.kind === 'primary' || server.kind === 'replica')
       this.#problems.update('settings-overridden', this.#settingsGuard.problem);
     else this.#problems.update('settings-overridden', null);
+    this.#problems.update('admits-nobody', getLoginRefusal(server)?.why ?? null);
     const { oldestWalLsn } = this.#slotMaintenance;
     const findings: readonly ServerProblem[] = this.#problems.activeProblems;
     return {

@@ -114,7 +114,8 @@ export class ClusterSettingsSync {
     if (this.#baseline === undefined && isPrimary && (await exists(this.#baselinePath)))
       this.#baseline = await readIfExists(this.#baselinePath);
     const text = await readIfExists(this.#autoConfPath);
-    if (typeof this.#baseline === 'string' && text !== this.#baseline) {
+    // ALTER SYSTEM never leaves the file empty. A lost file must not reset the settings of all members.
+    if (typeof this.#baseline === 'string' && text !== this.#baseline && text !== '') {
       const nextState = withSettingChanges(
         state,
         findAlterSystemChanges(parseAutoConf(this.#baseline), parseAutoConf(text)),

@@ -15,6 +15,7 @@ import type { PostgresServer, ServerObservation } from '@understudy/postgres/ins
 import { WalStallMonitor } from './commit-monitors.ts';
 import { DiskMonitor } from './disk-monitor.ts';
 import { HangTimer } from './hang-timer.ts';
+import { LoginProbe } from './login-probe.ts';
 import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
@@ -82,6 +83,7 @@ export class ServerMonitor {
   /** True if the server recently responded to a ping although it does not respond to observations. */
   #respondsToPing = false;
   #loginError: string | null = null;
+  #loginProbe: LoginProbe;
   #isSuspended = false;
   /**
    * The first signs of a hang, from which its reported duration counts. The last response would be wrong: an idle
@@ -105,6 +107,7 @@ export class ServerMonitor {
     this.#now = now;
     this.#hangTimer = new HangTimer(config.heartbeatMs * 2);
     this.#walStall = new WalStallMonitor(server);
+    this.#loginProbe = new LoginProbe(server, now);
     this.disk = new DiskMonitor(server.disk, config.heartbeatMs, now);
   }
 
@@ -176,6 +179,7 @@ export class ServerMonitor {
     // A server that shuts down answers no queries. The shutdown has its own timeout.
     if (this.#server.isShuttingDown) return this.#hangTimer.restart(now);
     this.#discardUnobservedTime(now);
+    void this.#loginProbe.runIfDue(this.#loginError !== null, this.#isIdle());
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
@@ -217,6 +221,8 @@ export class ServerMonitor {
   /** Returns the server's current state, or null if nothing is known since the postmaster last started or exited. */
   report(): ServerReport | null {
     const hangMs = Math.round(Math.max(this.#hangTimer.weightedHangMs, this.#walStall.overdueMs));
+    const refusing = this.disk.failure ? null : this.#reportRefusal();
+    if (refusing) return refusing;
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
     const { failure } = this.disk;
@@ -235,6 +241,17 @@ export class ServerMonitor {
     return { kind: 'unresponsive', forMs: hangMs, elapsedMs, was: lastRole };
   }
 
+  /** Returns the report of a server that admits nobody because of a fault of its own, or null for any other. */
+  #reportRefusal(): ServerReport | null {
+    const { fault } = this.#loginProbe;
+    if (fault === null) return null;
+    const was = this.#observation?.kind ?? fault.role;
+    const isSinceStart = this.hasNeverResponded && !this.#server.isAttached;
+    // Another restart would not help this replica. It is copied again (see `recordLoginRefusal`).
+    if (isSinceStart && was === 'replica') return null;
+    return { kind: 'unresponsive', was, forMs: fault.forMs, refusal: { why: fault.why, isSinceStart } };
+  }
+
   /**
    * Must be called whenever the postmaster starts or exits. Discards the last observation and the ping, login and hang
    * state.
@@ -248,6 +265,7 @@ export class ServerMonitor {
     this.#failedObservations = 0;
     this.#pingSucceededAtMs = Number.NEGATIVE_INFINITY;
     this.#loginError = null;
+    this.#loginProbe = new LoginProbe(this.#server, this.#now);
     this.#respondsToPing = false;
     this.#isSuspended = false;
     this.#suspendedSinceMs = null;
@@ -413,8 +431,7 @@ export class ServerMonitor {
       this.#server.systemId().catch(() => null),
     ]).catch((error: unknown) => {
       // An earlier report of the stopped server came from the control file, and no longer holds.
-      if (error instanceof PostgresError && error.code === 'data-directory-corrupt' && this.#server.pid === null)
-        this.#report = null;
+      if (isUnreadableData(error) && this.#server.pid === null) this.#report = null;
       throw error;
     });
     if (this.#server.pid !== null) return;
@@ -429,6 +446,11 @@ export class ServerMonitor {
     const usualIntervalMs = this.#isIdle() ? IDLE_DISK_PROBE_INTERVAL_MS : DISK_PROBE_INTERVAL_MS;
     this.disk.probeIfDue(isUrgent ? DISK_WAIT_MS : usualIntervalMs, this.#server.pid);
   }
+}
+
+/** True if the error says that the data directory has files, but not those from which a report is made. */
+export function isUnreadableData(error: unknown): boolean {
+  return error instanceof PostgresError && ['data-directory-corrupt', 'data-directory-foreign'].includes(error.code);
 }
 
 /** Extracts the part of an observation that is published to the other members. */

@@ -196,13 +196,26 @@ export const ERROR_CATALOG = {
   },
   'remove-primary': {
     message: '{id} cannot be removed, because it is the primary.',
-    action: 'Switch over first: `understudy switchover`.',
+    action: 'Another member must become the primary first. `understudy switchover --dry-run` shows whether one can.',
     exit: 'refused',
   },
   'rebuild-refused': {
     message: '{id} cannot be rebuilt: {why}.',
-    action: 'Nothing was touched. See `understudy status`, and run `understudy replica rebuild` again later.',
+    action:
+      'Nothing was touched. A rebuild copies an intact, working primary to another member. See `understudy status`.',
     exit: 'refused',
+  },
+  'rebuild-elsewhere': {
+    message: '{id} cannot be rebuilt from here, because it runs on {host}.',
+    action:
+      'Nothing was touched. Run the command on that machine, or pass the API of {id}: `--url https://{host}:PORT`, where PORT is its `httpPort`.',
+    exit: 'refused',
+  },
+  'member-failing': {
+    message: '{what} did not finish. {why}',
+    action:
+      'Remove the cause. The member stays in the cluster and recovers without this command; `understudy status` shows when. An unfinished restart or move can be repeated after that.',
+    exit: 'error',
   },
   'intent-pending': {
     message: 'A {kind} is already in progress.',
@@ -652,13 +665,14 @@ export const ERROR_CATALOG = {
 
 export type ErrorCode = keyof typeof ERROR_CATALOG;
 
-/** An error from `ERROR_CATALOG`, with its details filled in. */
+/** An error from `ERROR_CATALOG`, with its details filled in. The sentences in `lastFailure` follow any message. */
 export class UnderstudyError extends Error {
   readonly code: ErrorCode;
   readonly details: Readonly<Record<string, string | number>>;
 
   constructor(code: ErrorCode, details: Readonly<Record<string, string | number>> = {}, options?: ErrorOptions) {
-    super(fillTemplate(ERROR_CATALOG[code].message, details), options);
+    const message = fillTemplate(ERROR_CATALOG[code].message, details);
+    super(details['lastFailure'] ? `${message} ${details['lastFailure']}` : message, options);
     this.name = 'UnderstudyError';
     this.code = code;
     this.details = details;

@@ -123,9 +123,13 @@ export type ServerReport =
   | ReplicaServerReport
   /**
    * The postmaster is running and has responded before, but has not responded to a new connection. `was` is its
-   * last known role.
+   * last known role. With `refusal`, it does respond, but only with an error.
    */
-  | (FaultDuration & { readonly kind: 'unresponsive'; readonly was: 'primary' | 'replica' })
+  | (FaultDuration & {
+      readonly kind: 'unresponsive';
+      readonly was: 'primary' | 'replica';
+      readonly refusal?: LoginRefusal;
+    })
   /**
    * The server responds, but fsync has been failing on its disk. `was` is its last known role. The fault
    * `disk-full` comes only from older Understudy versions; current ones use `MemberReport.diskFullForMs`.
@@ -135,6 +139,17 @@ export type ServerReport =
       readonly was: 'primary' | 'replica';
       readonly fault: 'disk-full' | 'fsync';
     });
+
+/** A server refuses every new connection because of a fault of its own, and not because of a rule or a limit. */
+export interface LoginRefusal {
+  /** PostgreSQL's error message. */
+  readonly why: string;
+  /** True if the agent has started the server and has never got in, so that another restart would not help. */
+  readonly isSinceStart: boolean;
+}
+
+export const getLoginRefusal = (server: ServerReport | null): LoginRefusal | undefined =>
+  server?.kind === 'unresponsive' ? server.refusal : undefined;
 
 /** How long a fault of a server has lasted. */
 export interface FaultDuration {

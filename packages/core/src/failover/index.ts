@@ -7,7 +7,13 @@
 export { findRefusal, listAlarmAdvice } from './checks/alarm-advice.ts';
 export { findArchivedLoss, listForcedCandidates } from './checks/archive-check.ts';
 export { checkOperation } from './checks/check-operation.ts';
-export type { OperationInputs, OperationPlan, OperationRequest, RestartRequest } from './checks/operation.ts';
+export {
+  type OperationInputs,
+  type OperationPlan,
+  type OperationRequest,
+  type RestartRequest,
+  requireMember,
+} from './checks/operation.ts';
 export { resolveRestartScope } from './checks/primary-checks.ts';
 export { planPromotion, requireDemotable } from './checks/standby-checks.ts';
 export { decideNextActions } from './decide.ts';

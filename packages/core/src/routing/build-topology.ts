@@ -13,6 +13,7 @@ import {
   findForkPoint,
   formatSourceHosts,
   getConfirmedTerm,
+  getLoginRefusal,
   isElectable,
   isStoppedForUpgrade,
   isWalAncestor,
@@ -227,7 +228,8 @@ function computePrimaryState(
   if (!spec || !report) return { kind: 'absent', reason: `the primary ${rule.primary} has not reported yet` };
   const { server } = report;
   if (server.kind !== 'primary' || server.timeline !== rule.timeline) {
-    const reason = `PostgreSQL on ${rule.primary} ${NOT_PRIMARY_STATES[server.kind]}`;
+    const refusal = getLoginRefusal(server);
+    const reason = `PostgreSQL on ${rule.primary} ${refusal ? `refuses every new connection (${refusal.why})` : NOT_PRIMARY_STATES[server.kind]}`;
     const isAboutToBePromoted = server.kind === 'replica' && report.promisedTerm === rule.term;
     return {
       kind: 'absent',

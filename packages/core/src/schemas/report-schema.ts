@@ -105,7 +105,11 @@ const servers: { readonly [Kind in ServerReport['kind']]: z.ZodType<Server<Kind>
     closed: z.looseObject({ followsAs: text.nullable() }).optional(),
     replaying: text.optional(),
   }),
-  unresponsive: objectOf<Server<'unresponsive'>>({ kind: z.literal('unresponsive'), ...fault }),
+  unresponsive: objectOf<Server<'unresponsive'>>({
+    kind: z.literal('unresponsive'),
+    ...fault,
+    refusal: z.looseObject({ why: text, isSinceStart: z.boolean() }).optional(),
+  }),
   failing: objectOf<Server<'failing'>>({
     kind: z.literal('failing'),
     ...fault,

@@ -3,7 +3,7 @@
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { canAccessDirectory, errnoOf, exists, type OsAccount } from '@understudy/os';
-import { readFile } from '@understudy/os/fs';
+import { readdir, readFile } from '@understudy/os/fs';
 import type { PostgresProvider } from '../install/provider.ts';
 
 /** The paths of one member's files. All are inside the member directory, so that renames between them are atomic. */
@@ -72,9 +72,23 @@ export async function chooseClusterDirectory(options: {
   return { path: join('/var/lib/understudy', cluster), fallbackReason: reason };
 }
 
+/** What a running server and its agent can write while, or after, their directory is emptied. None of it is data. */
+const LEFTOVER_FILE =
+  /^((understudy[\w-]*|postgresql\.auto|pg_hba|pg_ident)\.conf|postmaster\.\w+|current_logfiles|standby\.signal|pg_stat(_tmp)?\/.*|.*\/pg_internal\.init.*)(\.\w+\.tmp)?$/;
+
+/** Stops at the first file that may be of value, so that it does not list a whole database. */
+async function isEmptied(dataDirectory: string, folder = ''): Promise<boolean> {
+  for (const entry of await readdir(join(dataDirectory, folder), { withFileTypes: true })) {
+    const path = join(folder, entry.name);
+    if (!(entry.isDirectory() ? await isEmptied(dataDirectory, path) : LEFTOVER_FILE.test(path))) return false;
+  }
+  return true;
+}
+
 /**
- * True if the member has a data directory. A staging directory does not count. Throws `data-directory-foreign` if
- * Understudy does not manage the directory, or `data-directory-version` if it belongs to another major version.
+ * True if the member has a data directory. A staging directory does not count, and neither does an emptied one. Throws
+ * `data-directory-foreign` if Understudy does not manage the directory, or `data-directory-version` if it belongs to
+ * another major version.
  */
 export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
   const [isPresent, version, isManaged] = await Promise.all([
@@ -88,7 +102,7 @@ export async function hasDataDirectory(paths: MemberPaths, provider: PostgresPro
       found => found || exists(join(paths.dataDirectory, 'understudy-defaults.conf')),
     ),
   ]);
-  if (!isPresent) return false;
+  if (!isPresent || (version === null && (await isEmptied(paths.dataDirectory)))) return false;
   if (version === null || !isManaged) {
     throw new PostgresError(
       'data-directory-foreign',

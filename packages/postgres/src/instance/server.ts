@@ -121,6 +121,7 @@ export class PostgresServer {
   /** Resolves when the children of the previous postmaster have been killed, if that was requested. */
   #childrenKilled: Promise<unknown> = Promise.resolve();
   #logOffset = 0;
+  #spawnedPid: number | null = null;
   #spawnedAtMs = Number.NEGATIVE_INFINITY;
   /** Observes a replica through its files while the replica accepts no connections. */
   #unqueryableReplica: UnqueryableReplicaTracker;
@@ -223,6 +224,7 @@ export class PostgresServer {
       ...startupArgs,
       ...buildLogCollectorArgs(paths.logFile, this.spec.settings.logFormat),
     ]);
+    this.#spawnedPid = postmaster.pid;
     this.#spawnedAtMs = monotonicMs();
     this.#attach(postmaster, startRole.role === 'replica' && startRole.upstream === null);
   }
@@ -292,6 +294,11 @@ export class PostgresServer {
   /** Returns a symptom if the server cannot finish its start, because a part of its own WAL is missing. */
   async findMissingWal(): Promise<string | null> {
     return await this.#unqueryableReplica.findMissingWal();
+  }
+
+  /** True if the running postmaster was started by someone else, such as an earlier agent. */
+  get isAttached(): boolean {
+    return this.pid !== null && this.pid !== this.#spawnedPid;
   }
 
   /** True if `stop` has asked the last postmaster to shut down. */

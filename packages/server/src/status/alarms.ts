@@ -42,7 +42,14 @@ export function listOtherAlarms(inputs: StatusInputs, members: readonly MemberSt
     // The advice for unreadable data depends on the member's last report being out of date.
     if (member && (alarm.code !== 'data-unreadable' || member.state === 'unreachable')) alarms.push(alarm);
   }
-  for (const { id } of members) {
+  for (const { id, state: memberState } of members) {
+    // The last report of a former primary is about a role that it no longer has.
+    if (
+      memberState === 'unreachable' &&
+      reports.get(id)?.report.server.kind !== 'replica' &&
+      id !== state.rule?.primary
+    )
+      continue;
     const { alarms: codes = [], alarmDetails, findings = [] } = reports.get(id)?.report ?? {};
     for (const code of codes) alarms.push({ code, member: id, details: alarmDetails?.[code] });
     for (const { code, words } of findings) alarms.push({ code, member: id, details: { why: words } });

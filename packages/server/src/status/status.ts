@@ -475,6 +475,7 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected:
   if (operation && !isStartOnly) return operation.kind;
   switch (server.kind) {
     case 'unresponsive':
+      if (server.refusal) return 'refusing every new connection';
       return `not answering for ${Math.round(getElapsedMs(server) / 100) / 10} s`;
     case 'failing':
       return server.fault === 'disk-full' ? 'out of disk space' : 'unable to write to its disk';

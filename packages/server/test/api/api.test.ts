@@ -160,7 +160,7 @@ describe('operations', () => {
       status: 409,
       code: 'remove-primary',
       message: 'n1 cannot be removed, because it is the primary.',
-      action: 'Switch over first: `understudy switchover`.',
+      action: expect.stringContaining('`understudy switchover --dry-run`'),
       details: { id: 'n1' },
     });
   });

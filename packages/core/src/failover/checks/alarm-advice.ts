@@ -23,7 +23,8 @@ const REQUESTS: Readonly<Record<AdviceName, (member: MemberId, inputs: Operation
   'switch-over': () => ({ kind: 'switchover', to: null }),
   'switch-over-if-primary': (id, { state }) => (id === state.rule?.primary ? { kind: 'switchover', to: null } : null),
   remove: id => ({ kind: 'remove-replica', id }),
-  rebuild: id => ({ kind: 'rebuild-replica', id }),
+  // A member without data is already trying to get a copy.
+  rebuild: (id, { reports }) => (reports.get(id)?.server.kind === 'absent' ? null : { kind: 'rebuild-replica', id }),
   restart: () => ({ kind: 'restart', which: { kind: 'pending' } }),
   'restart-for-option': id => ({ kind: 'restart', which: { kind: 'member', id } }),
   'restart-for-slot': id => ({ kind: 'restart', which: { kind: 'member', id } }),

@@ -71,7 +71,7 @@ function describeWritesWithout({ state, reports }: OperationInputs, id: MemberId
 
 /**
  * A member's data may be replaced only while another member is the working primary of an established term, and so has
- * every acknowledged commit (guarantee G8). Throws `unknown-member` or `rebuild-refused`.
+ * every acknowledged commit (guarantee G8). Throws `unknown-member`, `rebuild-refused` or `rebuild-elsewhere`.
  */
 export function planRebuildReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
   const { state, reports, localMember } = inputs;
@@ -83,7 +83,7 @@ export function planRebuildReplica(inputs: OperationInputs, id: MemberId): Opera
     throw refusal('no primary is accepting writes, so it may have the only copy of some commits');
   if (reports.get(primary)?.findings?.some(({ code }) => code === 'primary-damaged'))
     throw refusal(`the data of the primary, ${primary}, is damaged`);
-  if ((localMember ?? id) !== id) throw refusal(`it runs on ${host}. Send the command to the API of that machine`);
+  if ((localMember ?? id) !== id) throw new UnderstudyError('rebuild-elsewhere', { id, host });
   return {
     member: id,
     steps: [

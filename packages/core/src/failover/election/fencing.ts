@@ -7,13 +7,17 @@
 // The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
 // acknowledge each commit.
 
-import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import type { ClusterState, MemberReport, QuorumRule } from '../../cluster/index.ts';
-import { type FaultDuration, getElapsedMs } from '../../cluster/index.ts';
+import type { ClusterState, MemberReport, QuorumRule, ServerReport } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getHighestTerm, getLocalMemberReport, isElectionInProgress } from '../model/view-queries.ts';
+import {
+  createDecision,
+  describeUnresponsiveness,
+  getHighestTerm,
+  getLocalMemberReport,
+  isElectionInProgress,
+} from '../model/view-queries.ts';
 
 /**
  * Returns the `promise` and `fence` actions that are needed now. The agent performs them even while it is busy with
@@ -79,11 +83,15 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
  * is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may
  * still be streaming and acknowledging commits, and a restart would cost more than waiting.
  */
-function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, hang: FaultDuration): string | null {
+function findHungReplicaFenceReason(
+  view: AgentView,
+  rule: QuorumRule,
+  hang: Extract<ServerReport, { kind: 'unresponsive' }>,
+): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
   return hang.forMs >= timeoutMs
-    ? `This replica did not answer for ${formatMeasuredDuration(getElapsedMs(hang))}, and is restarted.`
+    ? `This replica ${describeUnresponsiveness(hang, 'did not answer')}, and is restarted.`
     : null;
 }
 

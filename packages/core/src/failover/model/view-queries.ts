@@ -5,6 +5,7 @@
 // standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed
 // term, and `intent` is a pending operator request.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type {
   ClusterState,
   CommitQuorum,
@@ -16,9 +17,17 @@ import type {
   PrimaryServerReport,
   QuorumRule,
   ReplicaServerReport,
+  ServerReport,
   WalPosition,
 } from '../../cluster/index.ts';
-import { backoffMs, hasElectionQuorum, isElectable, isSyncEligible, lagBytes } from '../../cluster/index.ts';
+import {
+  backoffMs,
+  getElapsedMs,
+  hasElectionQuorum,
+  isElectable,
+  isSyncEligible,
+  lagBytes,
+} from '../../cluster/index.ts';
 import type { AgentAction, AgentDecision } from './action.ts';
 import type { AgentView, LiveMemberReports } from './view.ts';
 
@@ -161,6 +170,17 @@ export function canBeSyncStandby(spec: MemberSpec | undefined): boolean {
  */
 export function isDiskFull(report: MemberReport | null): boolean {
   return report?.diskFullForMs !== undefined;
+}
+
+/** Returns a predicate such as `hung for 2 s`. `verb` is used unless the server refuses logins. */
+export function describeUnresponsiveness(
+  server: Extract<ServerReport, { kind: 'unresponsive' }>,
+  verb: string,
+): string {
+  const duration = formatMeasuredDuration(getElapsedMs(server));
+  return server.refusal
+    ? `refused every new connection for ${duration} (${server.refusal.why})`
+    : `${verb} for ${duration}`;
 }
 
 /** Returns the reports of the members that are live. */

@@ -12,6 +12,7 @@ import {
   canElectWithoutLoss,
   canVote,
   compareReplayBacklog,
+  getActivePrimary,
   isDiskFull,
   isElectionInProgress,
 } from '../model/view-queries.ts';
@@ -89,7 +90,12 @@ export function checkFailover(
   const candidates = voterIds.filter(id => canBecomePrimary(state.members[id]));
   if (candidates.length === 0) return refuse('no other member can become the primary');
   const gap = describeProtectionGap(rule, id => reports.get(id));
-  if (gap !== null && !acceptDataLoss) return refuse(`${gap}. Use a switchover, or see --accept-data-loss`);
+  const server = isElectionInProgress(state) ? null : getActivePrimary(reports.get(rule.primary) ?? null, rule);
+  const canSwitchOver = server !== null && checkSwitchover(state, rule, server, reports, to).kind === 'allowed';
+  const advice = canSwitchOver
+    ? `\`understudy switchover${to === null ? '' : ` --to ${to}`}\` loses nothing. Or see --accept-data-loss`
+    : 'See --accept-data-loss';
+  if (gap !== null && !acceptDataLoss) return refuse(`${gap}. ${advice}`);
   const isLossless =
     gap === null &&
     canElectWithoutLoss(
@@ -101,6 +107,8 @@ export function checkFailover(
   if (candidates.every(id => isDiskFull(reports.get(id)!)))
     return refuse(`the disk of ${candidates.join(', ')} is full`);
   const missing = rule.cohort.filter(id => !voterIds.includes(id));
+  if (missing.length === 0 && server !== null)
+    return refuse(`the primary ${rule.primary} is running, and may have commits that no replica has. ${advice}`);
   return {
     kind: 'would-lose-data',
     reason: 'Failover refused: too few members answer to be sure of every commit (see --accept-data-loss).',

@@ -23,6 +23,7 @@ import {
   canReplacePrimary,
   createDecision,
   createStateChangeDecision,
+  describeUnresponsiveness,
   getLocalMemberReport,
   getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
@@ -198,13 +199,18 @@ function withSlotHandover(
 function handleHungPrimary(
   view: AgentView,
   rule: QuorumRule,
-  hang: FaultDuration,
+  hang: Extract<ServerReport, { kind: 'unresponsive' }>,
   nowMs: number,
 ): readonly AgentDecision[] {
   if (hang.forMs < withElectionBackoff(rule, view.config.hangTimeoutMs)) return [];
-  const cause = `PostgreSQL on the primary ${view.self} hung for ${formatMeasuredDuration(getElapsedMs(hang))}`;
+  const cause = `PostgreSQL on the primary ${view.self} ${describeUnresponsiveness(hang, 'hung')}`;
   if (canReplacePrimary(view, rule, nowMs))
     return [decideToStartElection(view, 'primary-unresponsive', getElapsedMs(hang), cause)];
+  // This server still runs, so it can shut down cleanly, which keeps the rows of unlogged tables.
+  if (hang.refusal)
+    return hang.refusal.isSinceStart
+      ? []
+      : [createDecision({ kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs }, `${cause}, so it is restarted.`)];
   return hang.forMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
     ? [createDecision({ kind: 'fence' }, `${cause}. No replica can take over, so it is restarted.`)]
     : [];

@@ -7,13 +7,14 @@
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import { getElapsedMs, type MemberReport, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
+import { type MemberReport, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  describeUnresponsiveness,
   getHighestTerm,
   getLocalMemberReport,
   getMemberReport,
@@ -86,7 +87,7 @@ function findFenceReason({ config }: AgentView, server: ServerReport): string | 
   const timeoutMs =
     server.was === 'primary' ? config.hangTimeoutMs : Math.max(config.hangTimeoutMs, config.replicaTimeoutMs);
   return server.forMs >= timeoutMs
-    ? `It did not answer for ${formatMeasuredDuration(getElapsedMs(server))}, and is restarted.`
+    ? `It ${describeUnresponsiveness(server, 'did not answer')}, and is restarted.`
     : null;
 }
 

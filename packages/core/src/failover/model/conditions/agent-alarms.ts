@@ -216,6 +216,14 @@ const MEMBER_ALARMS = {
     advice: ['rebuild'],
     guide: 'damage',
   },
+  'admits-nobody': {
+    problem: 'PostgreSQL on {member} refuses every new connection, because of a fault of its own.',
+    effect: 'The router sends neither writes nor reads to {member}.',
+    remedy:
+      'Unless the cluster is paused, Understudy restarts or replaces the server. If the alarm stays, repair what the cause names. If shared memory is missing, set `RemoveIPC=no` in logind.conf.',
+    cleared: 'PostgreSQL on {member} accepts new connections again.',
+    guide: 'failover',
+  },
   'primary-leaving': {
     problem: '{member} cannot be removed from the cluster as requested, because it is the primary.',
     effect: NOT_AFFECTED as string,
