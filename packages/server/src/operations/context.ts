@@ -1,7 +1,7 @@
 // The primitives from which operations such as switchover and restart are built. An operation only changes the cluster
 // state; the agents act on the change, and the operation waits for the result.
 
-import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, type EventKind, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import {
   checkOperation,
   type LiveMemberReports,
@@ -14,12 +14,16 @@ import { EtcdError } from '@understudy/store/etcd';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
+import { findLastingFailure, listLastErrors } from '../status/lasting-failure.ts';
 
 /** The maximum number of attempts at a state update when its compare-and-swap keeps conflicting with other writers. */
 export const MAX_STATE_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
 /** How long a refusal waits for newer reports. */
 const NEWER_REPORTS_TIMEOUT_MS = 2000;
+/** A member's failure ends a wait after this long, so that one whose cause has just been removed does not. */
+const LASTING_FAILURE_MS = 10_000;
+const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set(['action-failed', 'clone-failed', 'start-failed', 'alarm']);
 
 export interface OperationContextDeps {
   readonly store: StoreWithCurrentState;
@@ -121,18 +125,54 @@ export class OperationContext {
     while (!(await condition())) {
       if (performance.now() > deadlineAtMs) {
         await onTimeout?.();
-        throw new UnderstudyError('timed-out', { what: description, limitMs: timeoutMs });
+        throw this.createTimeoutError(description, timeoutMs);
       }
       // The timer is unref'd, so that a pending wait does not keep a stopped supervisor's process alive.
       await new Promise(resolve => setTimeout(resolve, POLL_MS).unref());
     }
   }
 
-  /** Returns the first step that is not `wait`, or the last one at the deadline, which is on the monotonic clock. */
-  async waitForStep<Step extends { readonly kind: string }>(nextStep: () => Step, deadlineAtMs: number): Promise<Step> {
+  /** Returns the error `timed-out` for a wait that ends now, with the last failure during that wait. */
+  createTimeoutError(what: string, limitMs: number): UnderstudyError {
+    const event = this.#deps.events
+      .eventsAfter(0, Number.MAX_SAFE_INTEGER)
+      .findLast(({ kind, atMs }) => FAILURE_EVENTS.has(kind) && atMs >= Date.now() - limitMs);
+    const lastFailure = event ? `The last failure: ${event.message}` : listLastErrors(this.status).join(' ');
+    return new UnderstudyError('timed-out', { what, limitMs, ...(lastFailure && { lastFailure }) });
+  }
+
+  /**
+   * Returns a check to call throughout a wait for the member `id`, or for all members. It throws `member-failing` once
+   * such a member has failed for a while in a way that needs an operator.
+   */
+  watchForLastingFailure(what: string, id?: MemberId): () => void {
+    let sinceMs: number | null = null;
+    return () => {
+      const why = this.state.paused
+        ? 'The cluster is paused, and starts no server until `understudy cluster resume`.'
+        : findLastingFailure(this.status, id);
+      sinceMs = why === null ? null : (sinceMs ?? performance.now());
+      if (why !== null && performance.now() - sinceMs! > LASTING_FAILURE_MS)
+        throw new UnderstudyError('member-failing', { what, why });
+    };
+  }
+
+  /**
+   * Returns the first step that is not `wait`, or the last one at the deadline, which is on the monotonic clock. Calls
+   * `whileWaiting` after each `wait`, and passes on its errors.
+   */
+  async waitForStep<Step extends { readonly kind: string }>(
+    nextStep: () => Step,
+    deadlineAtMs: number,
+    whileWaiting: () => void,
+  ): Promise<Step> {
     let step = nextStep();
-    const isReady = (): boolean => (step = nextStep()).kind !== 'wait';
-    await this.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
+    const isOver = (): boolean => {
+      step = nextStep();
+      if (step.kind === 'wait') whileWaiting();
+      return step.kind !== 'wait' || performance.now() > deadlineAtMs;
+    };
+    await this.waitUntil(isOver, '', Number.POSITIVE_INFINITY);
     return step;
   }
 

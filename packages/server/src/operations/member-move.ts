@@ -10,7 +10,7 @@ import { removeReplica } from './replica-operations.ts';
 
 /**
  * Runs the move. Each step is computed from the current state by `nextMemberMoveStep`, so an interrupted move resumes
- * where it stopped. Throws `move-refused`, `timed-out`, and the errors of a switchover or a removal.
+ * where it stopped. Throws `move-refused`, `member-failing`, `timed-out`, and the errors of a switchover or a removal.
  */
 export async function moveMember(
   context: OperationContext,
@@ -23,6 +23,7 @@ export async function moveMember(
     const step = await context.waitForStep(
       () => nextMemberMoveStep(context.state, context.reports, move),
       deadlineAtMs,
+      context.watchForLastingFailure('The move', move.to),
     );
     const remainingMs = Math.max(1, deadlineAtMs - performance.now());
     switch (step.kind) {
@@ -35,7 +36,7 @@ export async function moveMember(
       case 'refused':
         throw new UnderstudyError('move-refused', { why: step.reason });
       case 'wait':
-        throw new UnderstudyError('timed-out', { what: `The move (${step.reason})`, limitMs: timeoutMs });
+        throw context.createTimeoutError(`The move (${step.reason})`, timeoutMs);
       case 'done': {
         const term = context.state.rule?.term ?? null;
         return { message: `${move.to} has replaced ${move.from}.`, member: move.to, term };

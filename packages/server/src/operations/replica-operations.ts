@@ -7,7 +7,7 @@ import {
   type Settings,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { reassignCascadingReplicas, withoutRollbackMember } from '@understudy/core/failover';
+import { reassignCascadingReplicas, requireMember, withoutRollbackMember } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluster-dir/members.ts';
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext } from './context.ts';
@@ -56,13 +56,17 @@ export async function rebuildReplica(
 /** How long a new replica may fail, or neither copy nor replay. */
 const STALL_TIMEOUT_MS = 3_600_000;
 
+/** Throws `member-failing`, `timed-out`, or `unknown-member` if the member is removed meanwhile. */
 function waitUntilReplicaRuns(context: OperationContext, id: MemberId, timeoutMs: number): Promise<void> {
   let workedAtMs = performance.now();
+  const checkFailure = context.watchForLastingFailure(`The copy for ${id}`, id);
   const isReady = (): boolean => {
+    requireMember(context.state, id);
+    checkFailure();
     const member = context.status.members.find(each => each.id === id);
     if ((member?.copied || member?.replaying) && member.failure === undefined) workedAtMs = performance.now();
     if (performance.now() - workedAtMs > STALL_TIMEOUT_MS)
-      throw new UnderstudyError('timed-out', { what: `A running ${id}`, limitMs: STALL_TIMEOUT_MS });
+      throw context.createTimeoutError(`A running ${id}`, STALL_TIMEOUT_MS);
     return member?.role === 'replica' && member.state === 'running' && member.detail === null;
   };
   return context.waitUntil(isReady, `A running ${id}`, timeoutMs);

@@ -41,8 +41,8 @@ export class RollingRestart {
   }
 
   /**
-   * Runs the restart. Throws `intent-pending`, `restart-refused`, `setting-rolled-back`, `timed-out`, and the errors of
-   * a switchover.
+   * Runs the restart. Throws `intent-pending`, `restart-refused`, `setting-rolled-back`, `member-failing`, `timed-out`,
+   * and the errors of a switchover.
    */
   async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
@@ -77,7 +77,7 @@ export class RollingRestart {
     const restarted: MemberId[] = [];
     const nextStep = (): RestartStep => nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
     for (;;) {
-      const step = await context.waitForStep(nextStep, deadlineAtMs);
+      const step = await context.waitForStep(nextStep, deadlineAtMs, context.watchForLastingFailure('The restart'));
       await this.#stopIfSettingWasRolledBack(restarted);
       const remainingMs = Math.max(1, deadlineAtMs - performance.now());
       switch (step.kind) {
@@ -99,7 +99,7 @@ export class RollingRestart {
           if (context.state.restarting && scope.kind === 'postmasters') await this.#clearPersistedScope(scope);
           return restarted;
         case 'wait':
-          throw new UnderstudyError('timed-out', { what: `The restart (${step.reason})`, limitMs: timeoutMs });
+          throw context.createTimeoutError(`The restart (${step.reason})`, timeoutMs);
         default:
           step satisfies never;
       }

@@ -2,9 +2,12 @@
 
 import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
+import { findLastingFailure } from '../status/lasting-failure.ts';
 
 /** How long to wait for a cluster that is not healthy and makes no progress. */
 export const STALL_TIMEOUT_MS = 120_000;
+/** The same, if a member fails in a way that needs an operator. */
+const FAILING_TIMEOUT_MS = 30_000;
 
 /**
  * A member's startup stage and its progress within that stage. For both numbers, higher means further along. The stages
@@ -28,8 +31,16 @@ export class StallTimeout {
     this.#lastProgressAtMs = nowMs;
   }
 
+  /** The time since a member last advanced, rounded down to a second. */
+  stalledMs(nowMs: number): number {
+    return Math.floor((nowMs - this.#lastProgressAtMs) / 1000) * 1000;
+  }
+
   /** Records the members' progress. Returns true if none has advanced within the timeout. */
-  hasStalled({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
+  hasStalled(
+    { members, alarms = [] }: Pick<StatusDocument, 'members'> & Partial<StatusDocument>,
+    nowMs: number,
+  ): boolean {
     for (const member of members) {
       const progress = measureProgress(member);
       const [stage, amount] = this.#maxProgress.get(member.id) ?? [-1, 0];
@@ -37,7 +48,11 @@ export class StallTimeout {
       this.#maxProgress.set(member.id, progress);
       this.#lastProgressAtMs = nowMs;
     }
-    return nowMs - this.#lastProgressAtMs > this.#timeoutMs;
+    const stalledMs = nowMs - this.#lastProgressAtMs;
+    return (
+      stalledMs > this.#timeoutMs ||
+      (stalledMs > FAILING_TIMEOUT_MS && findLastingFailure({ members, alarms }) !== null)
+    );
   }
 }
 
@@ -47,7 +62,12 @@ export class StallTimeout {
  */
 export function createClusterStalledError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
-  return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
+  const lastFailure = status && findLastingFailure(status);
+  return new UnderstudyError('not-healthy-yet', {
+    waited: formatDuration(waitedMs),
+    summary,
+    ...(lastFailure && { lastFailure }),
+  });
 }
 
 function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }: MemberStatus): MemberProgress {

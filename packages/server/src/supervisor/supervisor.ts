@@ -413,7 +413,8 @@ export class Supervisor {
         this.#reportStep('ready', status.summary);
         return status;
       }
-      if (stallTimeout.hasStalled(status, nowMs)) throw createClusterStalledError(status, stallTimeoutMs);
+      if (stallTimeout.hasStalled(status, nowMs))
+        throw createClusterStalledError(status, stallTimeout.stalledMs(nowMs));
       if (nowMs - reportedAtMs > WAIT_REPORT_INTERVAL_MS) {
         reportedAtMs = nowMs;
         this.#options.progress?.({

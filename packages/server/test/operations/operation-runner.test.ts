@@ -267,3 +267,11 @@ test('an update that always loses to another writer is reported as a conflict', 
   };
   await expect(context.updateState(update, 'A test.')).rejects.toThrow('20 attempts conflicted with other changes');
 });
+
+test('a wait that times out names the last failure', async () => {
+  const { store, events } = await operator();
+  const context = new OperationContext({ store, events, status, reports: () => new Map() }, () => expect.unreachable());
+  const failure = { kind: 'action-failed', member: 'n2', term: null, message: 'n2 is read-only.', inputs: {} } as const;
+  events.append({ ...failure, atMs: Date.now() });
+  expect(context.createTimeoutError('The reload', 60_000).message).toMatch(/^The reload did not .* n2 is read-only\.$/);
+});

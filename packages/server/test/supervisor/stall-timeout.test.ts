@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { MemberStatus } from '../../src/api/types.ts';
-import { StallTimeout } from '../../src/supervisor/stall-timeout.ts';
-import { member } from '../support/status.ts';
+import { createClusterStalledError, StallTimeout } from '../../src/supervisor/stall-timeout.ts';
+import { member, status } from '../support/status.ts';
 
 const TIMEOUT_MS = 100;
 const primary = member('n1', { role: 'primary', inCohort: false });
@@ -44,4 +44,16 @@ test('a crash loop and a replica that falls behind time out', () => {
   expect(findStall([...crash, ...crash, ...crash])).toBe(2);
   const behind = [10, 20, 30].map(lagBytes => ({ state: 'running', role: 'replica', lagBytes }) as const);
   expect(findStall(behind)).toBe(2);
+});
+
+test('a member that keeps failing ends the wait sooner, and the error has its cause', () => {
+  const failing = status({
+    members: [primary, member('n2', { ...away, state: 'stopped', failure: 'no such file' })],
+    alarms: [{ member: 'n2', code: 'repair-failed', message: '' }],
+  });
+  const stallTimeout = new StallTimeout(0);
+  expect([0, 20_000, 40_000].map(nowMs => stallTimeout.hasStalled(failing, nowMs))).toEqual([false, false, true]);
+  const retrying = { ...failing, members: [primary, { ...failing.members[1]!, ...cloning(0) }] };
+  expect([50_000, 90_000].map(nowMs => stallTimeout.hasStalled(retrying, nowMs))).toEqual([false, false]);
+  expect(createClusterStalledError(failing, 40_000).message).toContain('n2 keeps failing: no such file.');
 });

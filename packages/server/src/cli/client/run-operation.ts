@@ -6,6 +6,7 @@ import type { OperationPlanResponse } from '../../api/types.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { type ApiClient } from './api-client.ts';
 import { connectToApi } from './target.ts';
+import { reportWhileWaiting } from './wait-report.ts';
 
 export interface CliOperation {
   /** The command's name, for messages. */
@@ -31,7 +32,6 @@ export interface CliOperation {
 }
 
 const DEFAULT_TIMEOUT_MS = 60_000;
-const PROGRESS_INTERVAL_MS = 10_000;
 
 export interface OperationCliOptions extends CommonCliOptions {
   readonly yes?: boolean;
@@ -78,8 +78,8 @@ export async function runOperation(
   if (operation.confirmationPrompt !== null)
     await requireConfirmation(context, options, `\`understudy ${command}\``, operation.confirmationPrompt);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
-  const timer = options.json ? undefined : setInterval(() => void printCopies(context, client), PROGRESS_INTERVAL_MS);
-  const result = await client.performOperation(method, path, body, timeoutMs).finally(() => clearInterval(timer));
+  const outcome = client.performOperation(method, path, body, timeoutMs);
+  const result = await (options.json ? outcome : reportWhileWaiting(terminal, client, outcome));
   terminal.out(
     options.json
       ? `${JSON.stringify({ ...result, ...(losses.length > 0 ? { losses } : {}) })}\n`
@@ -110,12 +110,6 @@ async function warnOfUncheckedSource(
       effect: 'cannot rule out that later writes of the source are missing',
       path: client.url,
     });
-}
-
-async function printCopies({ terminal }: CommandContext, client: ApiClient): Promise<void> {
-  const status = await client.status().catch(() => null);
-  for (const { id, copied, replaying, detail } of status?.members ?? [])
-    if (copied || replaying) terminal.err(`${id}: ${detail}\n`);
 }
 
 /**

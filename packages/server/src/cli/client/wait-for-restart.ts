@@ -8,6 +8,7 @@ import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../..
 import type { CommandContext } from '../context/command-context.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from './connection-info.ts';
 import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';
+import { createWaitReporter } from './wait-report.ts';
 
 const POLL_INTERVAL_MS = 100;
 
@@ -28,6 +29,7 @@ export async function waitForRestartAndPrintConnectionInfo(
     return EXIT_CODES.ok;
   }
   const stallTimeout = new StallTimeout(performance.now());
+  const report = createWaitReporter(context.terminal);
   for (;;) {
     if (signal.aborted) return EXIT_CODES.ok;
     const cluster = inspectLocalCluster(paths.root);
@@ -42,8 +44,9 @@ export async function waitForRestartAndPrintConnectionInfo(
       return EXIT_CODES.ok;
     }
     if (!isProcessAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });
+    if (!json) report(status);
     if (stallTimeout.hasStalled(status ?? { members: [] }, performance.now()))
-      throw createClusterStalledError(status, STALL_TIMEOUT_MS);
+      throw createClusterStalledError(status, stallTimeout.stalledMs(performance.now()));
     await sleep(POLL_INTERVAL_MS);
   }
 }
@@ -59,6 +62,7 @@ export async function waitForRestoredPrimary(
   json: boolean,
   signal: AbortSignal,
 ): Promise<ExitCode> {
+  const report = createWaitReporter(terminal);
   for (const deadlineAtMs = performance.now() + STALL_TIMEOUT_MS; !signal.aborted; await sleep(POLL_INTERVAL_MS)) {
     const cluster = inspectLocalCluster(paths.root);
     if (cluster.supervisorPid === null) {
@@ -74,6 +78,7 @@ export async function waitForRestoredPrimary(
       terminal.out(`${json ? JSON.stringify(status) : status.summary}\n`);
       break;
     }
+    if (!json) report(status);
     if (performance.now() > deadlineAtMs) throw createClusterStalledError(status, STALL_TIMEOUT_MS);
   }
   return EXIT_CODES.ok;

@@ -12,6 +12,7 @@ import { StallTimeout } from '../../supervisor/stall-timeout.ts';
 import { ApiClient } from '../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';
+import { reportWhileWaiting } from '../client/wait-report.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import type { UpOptions } from '../options/up.ts';
 import { exitCodeForHealth } from '../output/status-view.ts';
@@ -121,6 +122,10 @@ async function addMissingReplicas(client: ApiClient, requestedCount: number, con
   }
   for (let i = existingCount; i < requestedCount; i++) {
     context.terminal.err(`Adding replica ${i + 1} of ${requestedCount}…\n`);
-    await client.performOperation('POST', '/replicas', {}, ADD_REPLICA_TIMEOUT_MS);
+    await reportWhileWaiting(
+      context.terminal,
+      client,
+      client.performOperation('POST', '/replicas', {}, ADD_REPLICA_TIMEOUT_MS),
+    );
   }
 }

@@ -67,7 +67,11 @@ describe('commands in hints', () => {
     const withFlagInHelp = commands.filter(([, { options }]) =>
       options.some(({ long, hidden }) => long === flag && !hidden),
     );
-    expect(withFlagInHint.map(([name]) => name)).toEqual(withFlagInHelp.map(([name]) => name));
+    // Only a member's own API rebuilds it, and the user may have asked another one.
+    const expected = withFlagInHelp
+      .map(([name]) => name)
+      .filter(name => flag !== '--url' || name !== 'replica rebuild');
+    expect(withFlagInHint.map(([name]) => name)).toEqual(expected);
   });
 
   it('rewrites only commands in backticks', () => {

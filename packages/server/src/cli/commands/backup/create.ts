@@ -80,8 +80,11 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
         { id, endpoint, ...(state && { configuration: getClusterConfiguration(state) }) },
         onProgress,
       )
-  ).catch((error: Error) => {
-    throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error) }, { cause: error });
+  ).catch(async (error: Error) => {
+    // The backup waits for its WAL from the archiver.
+    const archiver = archive && (await client.status().catch(() => null))?.archive;
+    const lastFailure = archiver?.why ? { lastFailure: `The last failure of the archiver: ${archiver.why}.` } : {};
+    throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error), ...lastFailure }, { cause: error });
   });
   const text = `${path}\n${formatBytes(record.bytes)} in ${record.files} files of PostgreSQL ${record.serverVersion}, every file checked.\n`;
   context.terminal.out(options.json ? `${JSON.stringify(toListedBackup(path, cluster, record))}\n` : text);

@@ -19,6 +19,7 @@ import {
   inspectLocalCluster,
   type LocalCluster,
 } from '../../client/target.ts';
+import { createWaitReporter } from '../../client/wait-report.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { exitCodeForHealth } from '../../output/status-view.ts';
 
@@ -140,10 +141,13 @@ async function waitForAnswer({ paths, supervisorPid }: LocalCluster, hasRequest:
 /** The replicas may copy for hours, so the user learns at once that the primary runs. */
 async function waitUntilReady(client: ApiClient, { terminal }: CommandContext): Promise<void> {
   const stallTimeout = new StallTimeout(monotonicMs());
+  const report = createWaitReporter(terminal);
   for (let isAnnounced = false; ; await sleep(STATUS_POLL_MS)) {
     const status = await client.status();
     if (status.ready) return;
-    if (stallTimeout.hasStalled(status, monotonicMs())) throw createClusterStalledError(status, STALL_TIMEOUT_MS);
+    report(status);
+    if (stallTimeout.hasStalled(status, monotonicMs()))
+      throw createClusterStalledError(status, stallTimeout.stalledMs(monotonicMs()));
     if (isAnnounced || status.verdict === 'no-primary') continue;
     isAnnounced = true;
     terminal.err(

@@ -6,6 +6,7 @@ import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/clu
 import { isCancellable } from '@understudy/core/failover';
 import { pollUntil, sleep } from '@understudy/os';
 import type { MajorUpgradeStatus, MemberStatus, StatusDocument } from '../../../api/types.ts';
+import { findLastingFailure } from '../../../status/lasting-failure.ts';
 import { StallTimeout } from '../../../supervisor/stall-timeout.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { buildUpgradeOperation } from '../../client/operations.ts';
@@ -128,7 +129,9 @@ async function awaitOutcome(
     else if (step !== 'upgraded' && status.verdict !== 'no-primary' && isOnlyWaitingForLostMembers(status, upgrade))
       return upgrade;
     else if (stallTimeout.hasStalled(status, performance.now()))
-      return failure && failure.step !== step ? upgrade : giveUp(failure?.why ?? status.summary);
+      return failure && failure.step !== step
+        ? upgrade
+        : giveUp(failure?.why ?? findLastingFailure(status) ?? status.summary);
   }
 }
 
