@@ -115,7 +115,10 @@ export function configureDurability(
   return { ...state.durability, ...durabilityFromSettings(withSharedSettings(settings, state.settings)) };
 }
 
-/** Stores the changes, whose names must be keys or stored names. A reset returns to the value of `configured`. Throws `bad-setting`. */
+/**
+ * Stores the changes. Each name must be a key, or a stored name that is reset. A reset returns to the value of
+ * `configured`. Throws `bad-setting`.
+ */
 export function withSharedChanges(state: ClusterState, changes: SettingChanges, configured: Settings): ClusterState {
   const { version = 0, values: before = {}, adopted: kept = {} } = state.settings ?? {};
   // A reset ends the value of `config set`, or else the one that was taken from the files.
