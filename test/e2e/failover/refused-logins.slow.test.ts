@@ -1,6 +1,6 @@
 // A server that admits nobody because of a fault of its own is restarted or replaced, and an emptied member rejoins.
 
-import { readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
@@ -110,4 +110,22 @@ it('G8: a directory with unknown files is kept, and status advises a rebuild', a
   );
   expect(JSON.stringify(alarms)).not.toContain('The primary n1');
   expect(readdirSync(data)).toContain('thesis.txt');
+});
+
+it('G8: an emptied primary without a replica is not created again, and works when its files are back', async () => {
+  const cluster = await startWithRow(0);
+  const data = dataOf(cluster, 'n1');
+  const { postmasterPid } = (await cluster.status()).members[0]!;
+  const away = mkdtempSync(join(cluster.parent, 'away-'));
+  for (const name of readdirSync(data)) renameSync(join(data, name), join(away, name));
+  const { alarms } = await cluster.waitForStatus(
+    'the alarm',
+    status => status.alarms.some(({ code }) => code === 'primary-data-missing'),
+    45_000,
+  );
+  expect(alarms.map(({ code }) => code)).toEqual(['primary-data-missing']);
+  expectSuccess(await cluster.command('cluster', 'pause'));
+  for (const name of readdirSync(away)) renameSync(join(away, name), join(data, name));
+  expectSuccess(await cluster.command('cluster', 'resume'));
+  await expectRecovery(cluster, 'n1', postmasterPid);
 });
