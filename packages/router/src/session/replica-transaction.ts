@@ -2,6 +2,7 @@
 // Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
 // transaction on a replica, and for each continuation of a partly sent request.
 
+import { DEFAULT_SETTINGS, toTimerMs } from '@understudy/core/cluster';
 import { isPrimary } from '@understudy/core/continuity';
 import {
   type ConsistencyLevel,
@@ -74,12 +75,12 @@ export class ReplicaTransactionDispatcher {
       return this.#sender.send(plan, connection, routeReason('read-only-transaction'), speculativeRead);
     // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
     // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
-    const { freshWaitMs, holdTimeoutMs } = context.options;
+    const { freshWaitMs } = context.options;
     const reason = routeReason('replica-behind', connection.member);
     // A primary that does not answer is no alternative. But a transaction with only setup can start on another replica.
     const { outage } = context.positions.view;
     const mustStay = outage !== null && !(outage.avoidsPrimary && state.transaction?.hasOnlySetup);
-    const waitMs = mustStay ? holdTimeoutMs : freshWaitMs;
+    const waitMs = mustStay ? this.#maxWaitMs : freshWaitMs;
     if (this.#canReadBesideTransaction(request))
       return this.#waitForWalReplay(request, connection, waitMs) ?? this.#primary.dispatch(plan, reason);
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
@@ -87,8 +88,19 @@ export class ReplicaTransactionDispatcher {
     const usedTime = state.transaction?.recordedRequests.some(
       each => describeRequest(each.request).mayUseTransactionTime,
     );
-    const timeoutMs = state.transaction?.replayDisabledReason === null && !usedTime ? moveAfterMs : holdTimeoutMs;
+    const timeoutMs = state.transaction?.replayDisabledReason === null && !usedTime ? moveAfterMs : this.#maxWaitMs;
     return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
+  }
+
+  /**
+   * How long a transaction that cannot move waits for its replica. A hold without a limit is meant for outages only,
+   * because a replica can stay behind a working primary for ever.
+   */
+  get #maxWaitMs(): number {
+    const { options, positions } = this.#components.context;
+    return options.holdTimeoutMs === toTimerMs(0) && positions.view.outage === null
+      ? DEFAULT_SETTINGS.proxy.holdTimeoutMs
+      : options.holdTimeoutMs;
   }
 
   /**
@@ -129,7 +141,7 @@ export class ReplicaTransactionDispatcher {
 
     // The request's portals cannot move to another server, so the client gets an error if the replica stays behind.
     const { connection } = entry;
-    if (this.#waitForWalReplay(request, connection, context.options.holdTimeoutMs) === null)
+    if (this.#waitForWalReplay(request, connection, this.#maxWaitMs) === null)
       connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
     return 'blocked';
   }

@@ -1,8 +1,10 @@
 // Patterns of applications that must get one server's results with the router's default settings.
 
 import { once } from 'node:events';
+import { DEFAULT_SETTINGS, toTimerMs } from '@understudy/core/cluster';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { advanceClock } from '../../../../../test/support/clock.ts';
 import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -275,4 +277,19 @@ test('G10: in session mode, even a RESET that the router cannot see returns to t
   onTestFinished(() => c.end());
   await run(c, 'BEGIN', "SET work_mem = '8MB'", "SELECT set_config('work_mem', NULL, false)");
   expect(await value(c, 'SHOW work_mem')).toBe('7MB');
+});
+
+test('a transaction leaves a replica that stays behind, even if statements may wait for a primary for ever', async () => {
+  const patient = await startExtraProxy(fixture, { holdTimeoutMs: toTimerMs(0), freshWaitMs: 20 });
+  const [c, other] = [await connect('shop', patient), await connect('shop', patient)];
+  // A move would change now(), and a read beside the transaction would lack the setting.
+  await run(c, '/* understudy:replica */ BEGIN READ ONLY', "SET LOCAL work_mem = '5MB'");
+  expect(await value(c, '/* understudy:replica */ SELECT pg_is_in_recovery(), now() FROM t')).toBe(true);
+  await sql(replica, 'SELECT pg_wal_replay_pause()');
+  onTestFinished(async () => void (await sql(replica, 'SELECT pg_wal_replay_resume()')));
+  await other.query('INSERT INTO t VALUES (5)');
+  const outcome = value(c, WHERE).catch(({ code }) => code);
+  expect(await value(other, WHERE)).toBe(false);
+  advanceClock(DEFAULT_SETTINGS.proxy.holdTimeoutMs + 1000);
+  expect(await outcome).toBeOneOf([false, '40001']);
 });
