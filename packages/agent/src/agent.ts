@@ -439,7 +439,9 @@ export class Agent {
   }
 
   #reportAndDecide(): void {
-    this.#monitor.updateHangTimers();
+    const { state, members } = this.#storeClient;
+    const primary = state?.rule && members.get(state.rule.primary);
+    this.#monitor.updateHangTimers(getLoginRefusal(primary?.report.server ?? null) !== undefined);
     const report = this.#buildReport();
     const now = monotonicMs();
     const observation = this.#monitor.observation;

@@ -1,7 +1,9 @@
 // A server that admits nobody because of a fault of its own is restarted or replaced, and an emptied member rejoins.
 
-import { mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { nullIfThrows } from '@understudy/os';
+import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
@@ -73,6 +75,28 @@ it('a replica that admits nobody is repaired without a failover', async () => {
   const { postmasterPid } = (await cluster.status()).members[1]!;
   rmSync(join(dataOf(cluster, 'n2'), 'global', 'pg_filenode.map'));
   expect(await expectRecovery(cluster, 'n2', postmasterPid)).toBe('n1');
+});
+
+it.runIf(existsSync('/proc/self/maps'))('no replica is promoted that has lost its shared memory too', async () => {
+  const cluster = await startWithRow(2);
+  const pids = (await cluster.status()).members.map(({ postmasterPid }) => postmasterPid!);
+  const dba = new pg.Client((await cluster.command('url', '--role', 'primary')).stdout.trim());
+  await dba.on('error', () => undefined).connect();
+  onTestFinished(() => dba.end());
+  // With RemoveIPC, systemd does this to all servers of an account at once.
+  for (const pid of pids)
+    for (const child of readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').trim().split(' ')) {
+      const maps = nullIfThrows(() => readFileSync(`/proc/${child}/maps`, 'utf8'));
+      for (const path of maps?.match(/\/dev\/shm\/PostgreSQL\.\d+/g) ?? []) rmSync(path, { force: true });
+    }
+  // The primary's agent must log in again, and so is the first to notice.
+  await dba.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'understudy_agent'");
+  await cluster.waitForStatus(
+    'a healthy cluster with new postmasters',
+    ({ verdict, members }) => verdict === 'healthy' && members.every(each => !pids.includes(each.postmasterPid!)),
+    60_000,
+  );
+  expect((await cluster.command('events', '--limit', '2000')).stdout).not.toContain('sequences-not-advanced');
 });
 
 it.each([

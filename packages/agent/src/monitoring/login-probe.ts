@@ -30,7 +30,7 @@ export class LoginProbe {
     return { why, role, forMs: Math.round(this.#now() - sinceMs) };
   }
 
-  /** Never rejects. `isSuspect` shortens the interval, for a server that has refused the agent's other work. */
+  /** Never rejects. `isSuspect` shortens the interval, for a server that is likely to have a fault. */
   async runIfDue(isSuspect: boolean, isIdle: boolean): Promise<void> {
     const startMs = this.#now();
     const usualMs = isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS;

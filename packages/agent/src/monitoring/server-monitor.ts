@@ -52,6 +52,11 @@ const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
 const PING_TIMEOUT_MS = 1500;
+/**
+ * The first part of a primary's refusal of logins does not count against timeouts. The replicas need that time to try
+ * their own logins, because they may have the same fault, and must then not be promoted.
+ */
+const PRIMARY_REFUSAL_GRACE_MS = 6000;
 /** Codes of errors that the server itself sent. Such an error proves that the server is alive. */
 const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed', 'query-failed']);
 
@@ -168,8 +173,9 @@ export class ServerMonitor {
   /**
    * Must be called in every iteration of the agent's loop. Accumulates the time for which the server or its disk has
    * not responded. Also checks whether the postmaster is stopped by a signal, and pings an unresponsive server.
+   * Logins are tried more often while `isPrimaryRefusing`.
    */
-  updateHangTimers(): void {
+  updateHangTimers(isPrimaryRefusing = false): void {
     const { pid } = this.#server;
     this.disk.update(readOwnCpuWaitMs);
     if (pid === null) return;
@@ -179,7 +185,7 @@ export class ServerMonitor {
     // A server that shuts down answers no queries. The shutdown has its own timeout.
     if (this.#server.isShuttingDown) return this.#hangTimer.restart(now);
     this.#discardUnobservedTime(now);
-    void this.#loginProbe.runIfDue(this.#loginError !== null, this.#isIdle());
+    void this.#loginProbe.runIfDue(this.#loginError !== null || isPrimaryRefusing, this.#isIdle());
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
@@ -249,7 +255,8 @@ export class ServerMonitor {
     const isSinceStart = this.hasNeverResponded && !this.#server.isAttached;
     // Another restart would not help this replica. It is copied again (see `recordLoginRefusal`).
     if (isSinceStart && was === 'replica') return null;
-    return { kind: 'unresponsive', was, forMs: fault.forMs, refusal: { why: fault.why, isSinceStart } };
+    const forMs = Math.max(0, fault.forMs - (was === 'primary' ? PRIMARY_REFUSAL_GRACE_MS : 0));
+    return { kind: 'unresponsive', was, forMs, elapsedMs: fault.forMs, refusal: { why: fault.why, isSinceStart } };
   }
 
   /**
