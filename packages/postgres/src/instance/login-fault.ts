@@ -23,7 +23,9 @@ const NOT_OWN_FAULT =
  * Returns true if a login's error shows broken files or shared memory, or a shutdown that waits for open sessions. An
  * error that is not listed here never leads to a restart or a failover.
  */
-function isServerFault({ code, message, detail }: Pick<pg.DatabaseError, 'code' | 'message' | 'detail'>): boolean {
+function isServerFault({ code, message, detail, where }: pg.DatabaseError): boolean {
+  // A login trigger can fail with any SQLSTATE, and the replicas have the same trigger.
+  if (/\bfunction\b/.test(where ?? '')) return false;
   if (NOT_OWN_FAULT.test(message)) return false;
   if (/^(58|XX)/.test(code ?? '')) return true;
   // These have the SQLSTATEs of a missing privilege, a dropped database, a wrong setting and a start.

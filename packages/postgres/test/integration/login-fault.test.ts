@@ -53,6 +53,20 @@ test('limits, access rules and the changes of a DBA are no fault of the server',
   await expectNoFault();
 });
 
+test('the error of a login trigger is no fault of the server, whatever its SQLSTATE', async () => {
+  const { server } = await start();
+  for (const database of ['template1', 'postgres', 'understudy_agent'])
+    await queryOnce(
+      { ...server.endpoint, database },
+      LIMIT,
+      `CREATE FUNCTION public.admit() RETURNS event_trigger LANGUAGE plpgsql
+        AS $$ BEGIN PERFORM pg_read_file('allowed-users'); END $$;
+      CREATE EVENT TRIGGER admit ON login EXECUTE FUNCTION public.admit()`,
+    );
+  expect(await isRefused(server.endpoint)).toBe(true);
+  expect(await findLoginFault(server)).toBeNull();
+});
+
 test('lost files and lost shared memory are faults of the server', async () => {
   const { server, spec } = await start();
   const base = join(spec.paths.dataDirectory, 'base');
