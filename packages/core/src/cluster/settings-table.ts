@@ -442,7 +442,7 @@ export const SETTINGS_TABLE = {
     default: 30_000,
     scope: 'routers',
     description:
-      'How long a statement waits for a primary before the client gets an error. The timeout starts again when a server finishes or loses a statement of the same session, so a statement that meets two failovers can wait twice.',
+      "How long a statement waits for a primary before the client gets an error. The timeout starts again when a server finishes or loses a statement of the same session, so a statement that meets two failovers can wait twice. It also limits a transaction's wait for a late replica; with 0, that wait ends after 30 s if the primary works.",
   },
   'proxy.poolMode': {
     type: ['auto', 'transaction', 'session'],
