@@ -468,7 +468,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Read-only transactions that cannot stay on their replica',
-    how: 'When a transaction reaches a statement that needs the primary, it is replayed there and continues. If other commits have changed its results in the meantime, it fails with 40001. One that cannot be replayed, such as a very long one, waits for a late replica instead, for up to `proxy.holdTimeoutMs`.',
+    how: 'When a transaction reaches a statement that needs the primary, it is replayed there and continues. If other commits have changed its results in the meantime, it fails with 40001. One that cannot be replayed, such as a very long one, waits for a late replica instead, for up to `proxy.holdTimeoutMs`. If that is 0, it waits for 30 s while the primary works.',
     why: 'The router may learn only partway through that a transaction needs the primary.',
     allows: ({ plain, router }) =>
       !hasError(plain, '40001') &&
