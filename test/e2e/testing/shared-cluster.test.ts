@@ -8,6 +8,7 @@ import {
   startCluster,
   type TestCluster,
 } from '../../../packages/server/src/testing/index.ts';
+import { until } from '../../support/wait.ts';
 
 let cluster: TestCluster;
 
@@ -66,6 +67,15 @@ it("a reset leaves another test's transaction and lag alone", async () => {
     ['base'],
     ['base'],
   ]);
+});
+
+it.each(['reset', 'stop'] as const)('%s() ends the lag that its own test has set', async end => {
+  const [first, second] = [await attachCluster(cluster.handle), await attach()];
+  const eventual = openPool({ connectionString: second.urlWith('eventual') });
+  await first.pauseReplication();
+  await second.pool.query("insert into orders values ('late')");
+  await first[end]();
+  await until('the row on the replica', async () => (await items(eventual)).includes('late'));
 });
 
 it('a test that attaches while replication is paused reads its own database', async () => {

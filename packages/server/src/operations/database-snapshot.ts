@@ -5,6 +5,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { getFirstRow } from '@understudy/postgres/client';
 import pg from 'pg';
+import type { CreatedDatabase } from './reset-in-place.ts';
 
 const SNAPSHOT = 'understudy_snapshot';
 /** The previous snapshot is kept until the next one is complete. */
@@ -15,6 +16,8 @@ const POLL_MS = 5;
 const END_SESSIONS_WAIT_MS = 100;
 /** The router assumes that a DO block may have changed anything. */
 const INVALIDATE_CATALOG_SQL = 'DO $$ BEGIN END $$';
+/** The column exists since PostgreSQL 17. */
+const LOGIN_TRIGGER_SQL = `SELECT FROM pg_database d WHERE datname = $1 AND (to_jsonb(d) ->> 'dathasloginevt')::bool`;
 
 const quote = pg.escapeIdentifier;
 
@@ -25,21 +28,52 @@ export interface SnapshotTarget {
   readonly timeoutMs: number;
 }
 
-/** Replaces the snapshot. Throws `test-action-failed`, for example if a transaction is open in the database. */
-export async function saveSnapshot(target: SnapshotTarget): Promise<void> {
-  await withClient(target, 'template1', async client => {
+/**
+ * Builds a query whose `identity` changes when the database is replaced, and with everything about it that is stored
+ * outside it. `snapshot` is the snapshot's OID, or null if that is missing or too old for `age()` to compare with.
+ */
+export const buildIdentitySql = (database: string): string => `SELECT concat_ws(' ', d.oid, d.xmin,
+    ARRAY(SELECT xmin::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY 1),
+    ARRAY(SELECT xmin::text FROM pg_shdescription WHERE objoid = d.oid),
+    ARRAY(SELECT xmin::text FROM pg_subscription WHERE subdbid = d.oid ORDER BY 1),
+    ARRAY(SELECT slot_name FROM pg_replication_slots WHERE datoid = d.oid ORDER BY 1),
+    ARRAY(SELECT gid FROM pg_prepared_xacts WHERE database = datname ORDER BY 1)) AS identity,
+    (SELECT oid FROM pg_database WHERE datname = '${SNAPSHOT}' AND age(xmin) BETWEEN 0 AND 1e9) AS snapshot
+  FROM pg_database d WHERE datname = ${pg.escapeLiteral(database)}`;
+
+const readIdentity = async (client: pg.Client, database: string): Promise<string> =>
+  getFirstRow((await client.query<{ identity: string }>(buildIdentitySql(database))).rows).identity;
+
+/**
+ * Replaces the snapshot, and returns the database's identity. `inspect` may connect to the new snapshot, and is not
+ * called if a login trigger could then change it. Throws `test-action-failed`, for example if a transaction is open in
+ * the database.
+ */
+export async function saveSnapshot(
+  target: SnapshotTarget,
+  inspect: (snapshot: CreatedDatabase) => Promise<void>,
+): Promise<string> {
+  return await withClient(target, 'template1', async client => {
     await client.query(`DROP DATABASE IF EXISTS ${NEXT_SNAPSHOT}`);
-    await copyDatabase(client, databaseOf(target), NEXT_SNAPSHOT, 'ALLOW_CONNECTIONS false');
+    const snapshot = await copyDatabase(client, databaseOf(target), NEXT_SNAPSHOT, '');
+    const { rowCount } = await client.query(LOGIN_TRIGGER_SQL, [NEXT_SNAPSHOT]);
+    if (rowCount === 0) await inspect(snapshot);
+    await client.query(`ALTER DATABASE ${NEXT_SNAPSHOT} ALLOW_CONNECTIONS false`);
+    await endSessions(client, NEXT_SNAPSHOT);
     if ((await findOid(client, SNAPSHOT)) !== null) await client.query(`DROP DATABASE ${SNAPSHOT}`);
     await client.query(`ALTER DATABASE ${NEXT_SNAPSHOT} RENAME TO ${SNAPSHOT}`);
+    return await readIdentity(client, databaseOf(target));
   });
 }
 
 /**
- * Returns the WAL position at which the database is complete. Throws `no-snapshot` or `test-action-failed`. After a
- * failure, another call completes the work.
+ * Returns the WAL position at which the database is complete, and its identity. Throws `no-snapshot` or
+ * `test-action-failed`. After a failure, another call completes the work.
  */
-export async function restoreSnapshot(target: SnapshotTarget, orEmpty = false): Promise<string> {
+export async function restoreSnapshot(
+  target: SnapshotTarget,
+  orEmpty = false,
+): Promise<{ readonly lsn: string; readonly identity: string }> {
   const name = databaseOf(target);
   return await withClient(target, 'template1', async client => {
     const hasSnapshot = (await findOid(client, SNAPSHOT)) !== null;
@@ -52,7 +86,8 @@ export async function restoreSnapshot(target: SnapshotTarget, orEmpty = false): 
     const options = oid === null ? '' : `OID ${oid}`;
     if (hasSnapshot) await copyDatabase(client, SNAPSHOT, name, options);
     else await client.query(`CREATE DATABASE ${quote(name)} TEMPLATE template0 ${options}`);
-    return getFirstRow((await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows).lsn;
+    const { lsn } = getFirstRow((await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows);
+    return { lsn, identity: await readIdentity(client, name) };
   });
 }
 
@@ -83,16 +118,20 @@ export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: numbe
 }
 
 /** DROP DATABASE ends the sessions too, but then sleeps for 100 ms (CountOtherDBBackends in procarray.c). */
-async function dropWithSessions(client: pg.Client, database: string): Promise<void> {
+async function endSessions(client: pg.Client, database: string): Promise<void> {
   const sql = 'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1';
   await pollUntil(async () => (await client.query(sql, [database])).rowCount === 0 || null, {
     timeoutMs: END_SESSIONS_WAIT_MS,
     intervalMs: 1,
   });
+}
+
+async function dropWithSessions(client: pg.Client, database: string): Promise<void> {
+  await endSessions(client, database);
   await client.query(`DROP DATABASE IF EXISTS ${quote(database)} WITH (FORCE)`);
 }
 
-const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));
+export const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));
 
 async function findOid(client: pg.Client, name: string): Promise<number | null> {
   const { rows } = await client.query<{ oid: number }>('SELECT oid FROM pg_database WHERE datname = $1', [name]);
@@ -113,12 +152,18 @@ const COPY_SETTINGS_SQL = `INSERT INTO pg_db_role_setting (setdatabase, setrole,
   WHERE setdatabase = source.oid AND source.datname = $1 AND copy.datname = $2`;
 
 /** CREATE DATABASE copies neither the template's owner, nor its privileges, nor its settings. */
-async function copyDatabase(client: pg.Client, from: string, to: string, options: string): Promise<void> {
+async function copyDatabase(client: pg.Client, from: string, to: string, options: string): Promise<CreatedDatabase> {
   const { rows } = await client.query<{ owner: string; grants: string[] | null }>(OWNER_AND_GRANTS_SQL, [from, to]);
   if (rows[0] === undefined) throw new Error(`the database ${from} does not exist`);
   await client.query(`CREATE DATABASE ${quote(to)} TEMPLATE ${quote(from)} OWNER ${rows[0].owner} ${options}`);
+  // A GRANT replaces the row, and so its xmin.
+  const created = await client.query<{ oid: string; xid: string }>(
+    'SELECT oid::text, xmin AS xid FROM pg_database WHERE datname = $1',
+    [to],
+  );
   await client.query(COPY_SETTINGS_SQL, [from, to]);
   if (rows[0].grants !== null) await client.query(rows[0].grants.join('; '));
+  return { name: to, ...getFirstRow(created.rows) };
 }
 
 async function withClient<T>(

@@ -167,6 +167,7 @@ export class OperationRunner implements ClusterFacade {
       context: this.#context,
       urls: this.#urls,
       facade: this,
+      routers: deps.listRouters,
       major: () => deps.major,
       isLocal: deps.memberPlacement.where === 'here',
     });

@@ -4,7 +4,8 @@
 import { appendFailoverTiming, formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
 import { findProcess, pollUntil, signalIfRunning } from '@understudy/os';
-import { getFirstRow, type QueryRow, queryOnce, withConnection } from '@understudy/postgres/client';
+import { getFirstRow, type QueryRow, queryOnce } from '@understudy/postgres/client';
+import { type ActivitySources } from '@understudy/proxy/activity';
 import type {
   ClusterFacade,
   KillPrimaryOptions,
@@ -15,14 +16,9 @@ import type {
 import type { MemberStatus } from '../api/types.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
-import {
-  dropDatabase,
-  invalidateRouterCatalog,
-  refreshRouterCatalog,
-  restoreSnapshot,
-  type SnapshotTarget,
-  saveSnapshot,
-} from './database-snapshot.ts';
+import { DatabaseResets } from './database-resets.ts';
+import { refreshRouterCatalog, type SnapshotTarget } from './database-snapshot.ts';
+import { ReusedConnections } from './reused-connections.ts';
 
 const POLL_MS = 5;
 /** The router's settings may keep all reads on the primary, so this wait does not end in an error. */
@@ -32,6 +28,7 @@ interface TestActionDeps {
   readonly context: OperationContext;
   readonly urls: ConnectionUrls;
   readonly facade: Pick<ClusterFacade, 'perform' | 'url'>;
+  readonly routers: ActivitySources['routers'];
   readonly major: () => number;
   /** True if `understudy up` has created all members, on this machine. */
   readonly isLocal: boolean;
@@ -49,11 +46,20 @@ function signalAll(pids: readonly number[], signal: NodeJS.Signals): void {
 export class TestActionRunner implements TestingController {
   readonly #deps: TestActionDeps;
   /** The snapshots, resets and drops in progress, by the URL of their database. */
-  readonly #changes = new Map<string, Promise<void>>();
-  #lastSnapshot: Promise<void> | undefined;
+  readonly #changes = new Map<string, Promise<unknown>>();
+  #lastSnapshot: Promise<unknown> | undefined;
+  /** For each member, the own database of the test that has last set its lag. */
+  readonly #lagOwners = new Map<MemberId, string | undefined>();
+  readonly #connections = new ReusedConnections();
+  readonly #resets: DatabaseResets;
 
   constructor(deps: TestActionDeps) {
     this.#deps = deps;
+    this.#resets = new DatabaseResets({
+      ...deps,
+      connections: this.#connections,
+      members: () => deps.context.status.members,
+    });
   }
 
   async perform(action: TestAction, timeoutMs: number): Promise<OperationResult> {
@@ -61,8 +67,11 @@ export class TestActionRunner implements TestingController {
     if (action.kind !== 'lag') this.#requireLocalCluster();
     const target = (): SnapshotTarget => this.#target(timeoutMs, 'database' in action ? action.database : undefined);
     switch (action.kind) {
-      case 'lag':
-        return await this.#setLag(this.#selectReplicas(action.member), action.delayMs, timeoutMs, target);
+      case 'lag': {
+        const replicas = this.#selectReplicas(action.member);
+        for (const { id } of replicas) this.#lagOwners.set(id, action.database);
+        return await this.#setLag(replicas, action.delayMs, timeoutMs, target);
+      }
       case 'kill-primary':
         return await this.killPrimary({}, timeoutMs);
       case 'switchover': {
@@ -71,17 +80,24 @@ export class TestActionRunner implements TestingController {
         return result;
       }
       case 'snapshot':
-        await this.#changeDatabase(saveSnapshot, target());
+        await this.#changeDatabase(action, own => this.#resets.save(own), target());
         return context.buildResult('The snapshot of the database is saved.');
-      case 'reset':
-        if (action.database !== undefined) {
-          await this.#changeDatabase(own => this.#resetBesideOthers(own, action.orEmpty), target());
-          return context.buildResult(`The database ${action.database} is a copy of the snapshot.`);
-        }
-        await this.#changeDatabase(own => this.#reset(own, action.orEmpty), target());
-        return context.buildResult('The database is back at its snapshot, and no replica has simulated lag.');
+      case 'reset': {
+        const how = await this.#changeDatabase(action, own => this.#reset(own, action), target());
+        return context.buildResult(
+          action.database === undefined
+            ? `The database is back at its snapshot, and no replica has simulated lag. ${how}`
+            : `The database ${action.database} is at the snapshot. ${how}`,
+        );
+      }
       case 'drop-database':
-        await this.#changeDatabase(dropDatabase, target());
+        await this.#changeDatabase(action, own => this.#resets.drop(own), target());
+        await this.#waitOnServers(
+          this.#selectByIds(await this.#endLag(action.database)),
+          hasLag(0),
+          'The end of the lag',
+          timeoutMs,
+        );
         return context.buildResult(`The database ${action.database} is dropped.`);
       default:
         return action satisfies never;
@@ -125,6 +141,10 @@ export class TestActionRunner implements TestingController {
   get #replicas(): readonly MemberStatus[] {
     const { members } = this.#deps.context.status;
     return members.filter(({ role, applyDelayMs }) => role === 'replica' && applyDelayMs === undefined);
+  }
+
+  #selectByIds(ids: readonly MemberId[]): readonly MemberStatus[] {
+    return this.#replicas.filter(({ id }) => ids.includes(id));
   }
 
   #selectReplicas(member: MemberId | undefined): readonly MemberStatus[] {
@@ -177,38 +197,52 @@ export class TestActionRunner implements TestingController {
     }
   }
 
-  async #reset(target: SnapshotTarget, orEmpty?: boolean): Promise<void> {
-    const { context } = this.#deps;
-    const lsn = await restoreSnapshot(target, orEmpty);
-    await context.updateState(
-      state => withSimulatedLag(state, Object.keys(state.members), 0),
-      'A reset has ended the simulated replication lag.',
+  /** The reset of a test's own database leaves the lag of other tests alone, and does not await their replicas. */
+  async #reset(target: SnapshotTarget, { database, orEmpty }: Extract<TestAction, { kind: 'reset' }>): Promise<string> {
+    const { lsn, whyCopied } = await this.#resets.reset(target, orEmpty);
+    const ended = await this.#endLag(database);
+    await Promise.all(
+      this.#replicas.map(replica => {
+        const hasOthersLag = !ended.includes(replica.id) && getSimulatedLagMs(this.#deps.context.state, replica.id) > 0;
+        const condition = ended.includes(replica.id) ? `${hasLag(0)} AND` : `NOT ${hasLag(0)} OR`;
+        return hasOthersLag
+          ? null
+          : this.#waitOnServers([replica], `${condition} ${hasReplayed(lsn)}`, 'The reset', target.timeoutMs);
+      }),
     );
-    const isCurrent = `${hasLag(0)} AND ${hasReplayed(lsn)}`;
-    await Promise.all([
-      this.#waitOnServers(this.#replicas, isCurrent, 'The reset', target.timeoutMs),
-      invalidateRouterCatalog(target),
-    ]);
+    return whyCopied === null
+      ? 'Its rows and sequences were restored in place.'
+      : `It was copied, because ${whyCopied}.`;
   }
 
-  /** The lag may be another test's, so it stays, and the replicas that have it are not awaited. */
-  async #resetBesideOthers(target: SnapshotTarget, orEmpty?: boolean): Promise<void> {
-    const lsn = await restoreSnapshot(target, orEmpty);
-    await Promise.all([
-      this.#waitOnServers(this.#replicas, `NOT ${hasLag(0)} OR ${hasReplayed(lsn)}`, 'The reset', target.timeoutMs),
-      invalidateRouterCatalog(target),
-    ]);
+  /** Ends the lag that the test with this database has set, or all lag. Returns the members that had such lag. */
+  async #endLag(database: string | undefined): Promise<readonly MemberId[]> {
+    const { context } = this.#deps;
+    const ids = Object.keys(context.state.members).filter(
+      id =>
+        getSimulatedLagMs(context.state, id) > 0 && (database === undefined || this.#lagOwners.get(id) === database),
+    );
+    if (ids.length > 0)
+      await context.updateState(
+        state => withSimulatedLag(state, ids, 0),
+        'A reset has ended the simulated replication lag.',
+      );
+    return ids;
   }
 
   /** Changes of different databases run in parallel. A snapshot runs alone, because it drops the previous one. */
-  async #changeDatabase(change: (target: SnapshotTarget) => Promise<void>, target: SnapshotTarget): Promise<void> {
+  async #changeDatabase<T>(
+    action: TestAction,
+    change: (target: SnapshotTarget) => Promise<T>,
+    target: SnapshotTarget,
+  ): Promise<T> {
     if (this.#changes.has(target.url)) throw failure('another snapshot or reset is running');
-    const isSnapshot = change === saveSnapshot;
+    const isSnapshot = action.kind === 'snapshot';
     const earlier = isSnapshot ? [...this.#changes.values()] : [this.#lastSnapshot];
     const changed = Promise.allSettled(earlier).then(() => change(target));
     if (isSnapshot) this.#lastSnapshot = changed;
     this.#changes.set(target.url, changed);
-    await changed.finally(() => this.#changes.delete(target.url));
+    return await changed.finally(() => this.#changes.delete(target.url));
   }
 
   #target(timeoutMs: number, database: string | undefined): SnapshotTarget {
@@ -249,17 +283,17 @@ export class TestActionRunner implements TestingController {
     timeoutMs: number,
   ): Promise<void> {
     const waitOn = async (server: MemberStatus): Promise<void> => {
-      const result = await withConnection(this.#deps.urls.memberEndpoint(server), { timeoutMs }, connection =>
-        pollUntil(
-          async () => {
-            if (Object.values((await connection.query(`SELECT ${condition}`))[0]?.[0] ?? {})[0] === 't') return true;
-            // An earlier test may have left a transaction open that holds replay back.
-            const blocker = this.#deps.context.status.members.find(({ id }) => id === server.id)?.replayBlocker;
-            if (blocker) await connection.query(`SELECT pg_terminate_backend(${blocker.pid})`);
-            return null;
-          },
-          { timeoutMs, intervalMs: POLL_MS },
-        ),
+      const query = (sql: string) =>
+        this.#connections.use(this.#deps.urls.memberEndpoint(server), timeoutMs, each => each.queryRow(sql));
+      const result = await pollUntil(
+        async () => {
+          if ((await query(`SELECT ${condition} AS holds`))['holds'] === 't') return true;
+          // An earlier test may have left a transaction open that holds replay back.
+          const blocker = this.#deps.context.status.members.find(({ id }) => id === server.id)?.replayBlocker;
+          if (blocker) await query(`SELECT pg_terminate_backend(${blocker.pid})`);
+          return null;
+        },
+        { timeoutMs, intervalMs: POLL_MS },
       ).catch((error: Error) => Promise.reject(failure(`${what} on ${server.id} was not confirmed: ${error.message}`)));
       if (result === null)
         throw new UnderstudyError('timed-out', { what: `${what} on ${server.id}`, limitMs: timeoutMs });

@@ -89,9 +89,9 @@ export interface TestCluster extends RunningCluster {
 
 /** A database of one's own on a shared cluster. Lag, failovers and new replicas affect all who share the cluster. */
 export interface AttachedCluster extends RunningCluster {
-  /** Returns this database to the cluster's snapshot. Other databases and any lag stay as they are. */
+  /** Returns this database to the cluster's snapshot, and ends the lag that was set through this object. */
   reset(): Promise<void>;
-  /** Drops this database. The cluster keeps running. */
+  /** Drops this database, and ends the lag that was set through this object. The cluster keeps running. */
   stop(): Promise<void>;
 }
 
