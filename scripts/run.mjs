@@ -28,6 +28,7 @@ const PROGRAMS = {
     stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
     tenants: ['bench/tenants/main.ts', 'hundreds of databases, roles and schemas beside PgBouncer'],
+    'test-suite': ['bench/test-suite.ts', 'a test with its reset, beside a copy of a template on one plain server'],
     visits: ['bench/short-lived.ts', 'clients that connect for each request, beside PgBouncer'],
     warming: ['bench/cache-warming.ts', "a replica's first reads with a cold cache, and after warming"],
     import: ['bench/import.ts', "an import's pause at the cutover, with 2 GB beside an empty database"],
