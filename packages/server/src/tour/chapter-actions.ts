@@ -8,7 +8,7 @@ import type { ClusterFacade } from '../api/facade.ts';
 import { runAddReplicaChapter } from './add-replica.ts';
 import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
-import { type ChapterId, LAG_CHAPTER_DELAY_MS } from './chapter-texts.ts';
+import { BLOG_LAB_DIRECTIONS, type ChapterId, LAG_CHAPTER_DELAY_MS } from './chapter-texts.ts';
 import {
   concludeLag,
   concludeReadShare,
@@ -19,14 +19,13 @@ import {
 import { memberConnectionUrl, queryLastMember, withClient } from './connections.ts';
 import { runAsyncLossChapter, runFailoverChapter, runRejoinChapter } from './failover-chapters.ts';
 import { countTraffic, reportReadShares } from './read-counts.ts';
-import { runViralPostChapter } from './viral-post.ts';
 
 /** The action of each chapter, by chapter ID. */
 export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContext) => Promise<string>>> = {
   'reads-and-writes': runReadsAndWritesChapter,
   'refused-write': runRefusedWriteChapter,
   'add-replica': runAddReplicaChapter,
-  'viral-post': runViralPostChapter,
+  'viral-post': async () => BLOG_LAB_DIRECTIONS,
   lag: runLagChapter,
   'stale-read': runStaleReadChapter,
   failover: context => runFailoverChapter(context, 'primary'),

@@ -5,6 +5,9 @@ import type { TourChapter } from '../api/types.ts';
 
 export const LAG_CHAPTER_DELAY_MS = 4000;
 
+export const BLOG_LAB_DIRECTIONS =
+  'In a checkout of Understudy, run `npm run blog` and open http://127.0.0.1:3000/lab. Move the slider “A post goes viral”, and watch how many reads reach each server.';
+
 /** The text of one chapter. The chapter's action is in chapter-actions.ts, under the same ID. */
 export interface ChapterText extends Pick<TourChapter, 'title' | 'idea' | 'doing' | 'question' | 'answer'> {
   readonly id: ChapterId;
@@ -83,7 +86,7 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
     title: 'A post goes viral',
     idea: 'With about 100 reads for every write, reads usually overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak read rate by what one server can answer, and add one replica in case a server fails.',
     doing:
-      'Several clients read one post. Read throughput is measured in ten alternating rounds, with all reads on the primary and with the replicas in use. Then more clients read, and the status says what limits them.',
+      'This chapter leaves your cluster alone. Its experiment is in the lab of the example blog, which has a cluster and readers of its own.',
     question:
       'One machine can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
     choices: [

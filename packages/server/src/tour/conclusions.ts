@@ -2,7 +2,7 @@
 // from the measurements alone. The fixed texts in chapter-texts.ts say only what holds for every run.
 
 import type { EventKind } from '@understudy/core/cluster';
-import { compareRates, median, type RoundRates } from './rounds.ts';
+import { compareRates, type RoundRates } from './rounds.ts';
 import type { AckRecordingWriterResult } from './tracked-writer.ts';
 
 /** A number of reads, and how many of them the replicas answered. */
@@ -38,19 +38,6 @@ export function concludeAddReplica(writeRates: RoundRates, replica: string, read
     unclear: `The rounds show no consistent difference in writes with ${replica}.`,
   }[compareRates(writeRates)];
   return `${writes} The new replica ${readsOnReplica > 0 ? 'now answers part of the reads' : 'has answered no read yet'}.`;
-}
-
-/** The baseline has all reads on the primary. `share` describes the other rounds. */
-export function concludeViralPost(readRates: RoundRates, share: ReadShare, cores: number): string {
-  if (share.onReplicas === 0) return `${concludeReadShare(share)} Both setups therefore measured the primary.`;
-  const change = `from ${median(readRates.baseline)} to ${median(readRates.changed)} reads/s`;
-  const throughput = {
-    higher: `Throughput rose ${change}.`,
-    lower: `Throughput fell ${change}.`,
-    unclear: 'The rounds show no consistent difference in throughput.',
-  }[compareRates(readRates)];
-  const limit = `All servers and clients share this machine's ${cores === 1 ? 'one CPU core' : `${cores} CPU cores`}, so this says little about replicas on separate machines.`;
-  return `${concludeReadShare(share)} ${throughput} ${limit}`;
 }
 
 /** `unreplayedBytes` is the WAL that the delayed replica had received but not replayed. */

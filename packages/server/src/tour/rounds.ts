@@ -33,6 +33,6 @@ export function formatRates(rates: readonly number[], unit: string): string {
 }
 
 /** Returns the median, rounded to a whole number. */
-export function median(values: readonly number[]): number {
+function median(values: readonly number[]): number {
   return Math.round(values.toSorted((a, b) => a - b)[values.length >> 1] ?? 0);
 }

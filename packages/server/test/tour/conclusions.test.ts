@@ -10,7 +10,6 @@ import {
   concludeRejoin,
   concludeRoles,
   concludeStaleRead,
-  concludeViralPost,
   type KillOutcome,
   type WriterOutcome,
 } from '../../src/tour/conclusions.ts';
@@ -61,15 +60,6 @@ test.each([
   [OVERLAPPING, 0, /^The rounds show no consistent difference.* replica has answered no read yet\.$/],
 ])('one more replica: %j', (rates, reads, expected) => {
   expect(concludeAddReplica(rates, 'n4', reads)).toMatch(expected);
-});
-
-test.each([
-  [HIGHER, 10, 'Throughput rose from 204 to 333 reads/s.'],
-  [LOWER, 10, 'Throughput fell from 333 to 204 reads/s.'],
-  [OVERLAPPING, 10, 'no consistent difference'],
-  [HIGHER, 0, 'Both setups therefore measured the primary.'],
-])('a viral post: %j, %d reads on replicas', (rates, onReplicas, expected) => {
-  expect(concludeViralPost(rates, { reads: 10, onReplicas }, 2)).toContain(expected);
 });
 
 test.each<[Partial<KillOutcome>, Partial<WriterOutcome>, string]>([
