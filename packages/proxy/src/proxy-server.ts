@@ -268,6 +268,11 @@ export class ProxyServer {
     return this.#components?.router.context.primaryDrain.isDrained === true && this.busyOnPrimaryCount === 0;
   }
 
+  /** See `PoolManager.countWaitingAtLimits`. */
+  countWaitingAtLimits(): readonly (readonly [member: string, clients: number])[] {
+    return this.#components?.router.context.pools.countWaitingAtLimits() ?? [];
+  }
+
   /** Counts the clients whose statement runs on the primary at this moment. */
   countWorkOnPrimary(): RouterLoad['onPrimary'] {
     const counts = { reads: 0, writes: 0 };

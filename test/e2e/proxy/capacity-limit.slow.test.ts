@@ -87,4 +87,22 @@ describe.runIf(canCapCpu())('G14: status names the resource that is capped', () 
       await load.finally(() => Promise.all(clients.map(client => client.end())));
     }
   });
+
+  it('does not blame a pool that is still opening connections', async () => {
+    await cluster.waitForStatus('no limit', ({ limit }) => limit === undefined);
+    const clients = Array.from({ length: 32 }, () => cluster.client());
+    await Promise.all(clients.map(client => client.connect()));
+    // Each login to a server now takes a second, so the pool of 50 needs several seconds to serve everyone.
+    expect(await cluster.command('config', 'set', 'pre_auth_delay', '1')).toMatchObject({ code: 0 });
+    let begun = 0;
+    const load = clients.map(client => client.query('BEGIN; INSERT INTO t VALUES (1)').then(() => begun++));
+    const resources = new Set<string | undefined>();
+    await cluster.waitForStatus('a connection for each client', ({ limit }) => {
+      resources.add(limit?.resource);
+      return begun === clients.length;
+    });
+    await Promise.all(load);
+    await Promise.all(clients.map(client => client.end()));
+    expect(resources).not.toContain('pool');
+  });
 });

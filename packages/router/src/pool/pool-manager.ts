@@ -274,6 +274,13 @@ export class PoolManager {
     }));
   }
 
+  /** Returns the member and the number of waiting clients of each pool that is not growing. */
+  countWaitingAtLimits(): (readonly [member: string, clients: number])[] {
+    return [...this.#pools.values()]
+      .filter(pool => !pool.isGrowing)
+      .map(pool => [pool.key.server.id, pool.waitingCount]);
+  }
+
   getTopTenants(): readonly TenantUsage[] {
     return listTopTenants(
       this.getStatsRows().map(({ server, user, database, connections, idle, waiting }) => ({

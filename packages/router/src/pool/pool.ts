@@ -197,6 +197,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.#mainQueue.size + this.#fallbackQueue.size;
   }
 
+  /** True while the pool opens connections and has room for more. Its waiters then wait for logins, not for a limit. */
+  get isGrowing(): boolean {
+    return this.#states.counts.opening > 0 && this.limits.every(({ used, max }) => used < max);
+  }
+
   /**
    * True if a lane must give its connection back to the pool for the sake of waiting sessions. This is the case if:
    * - another pool is overdue and needs the room, or

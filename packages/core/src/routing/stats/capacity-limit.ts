@@ -13,7 +13,7 @@ export interface RouterLoad {
   readonly maxDelayMs: number;
   /** By member: the average number of statements that ran there. */
   readonly running: Readonly<Record<MemberId, number>>;
-  /** By member: the average number of clients that waited for a connection to it. */
+  /** By member: the average number of clients that waited for a connection to it in a pool that was not growing. */
   readonly waiting: Readonly<Record<MemberId, number>>;
   /** The average number of statements that ran on the primary. Reads in a writing transaction count as writes. */
   readonly onPrimary: { readonly reads: number; readonly writes: number };

@@ -1,12 +1,15 @@
 // Measures the load of one worker over the last few seconds, from its event loop and its statistics.
 
-import { type PoolUsage, type RouterLoad, SATURATED_UTILIZATION } from '@understudy/core/routing';
+import { type RouterLoad, SATURATED_UTILIZATION } from '@understudy/core/routing';
 import type { ProxyStats } from '@understudy/proxy';
 
 /** The load is averaged over this many intervals. */
 const WINDOW_INTERVALS = 8;
 /** Timers are late by a few milliseconds even on an idle machine. */
 const DELAY_STEP_MS = 5;
+
+/** A member can occur several times, once for each of its pools. */
+type MemberCounts = readonly (readonly [member: string, count: number])[];
 
 export interface LoadSample {
   readonly atMs: number;
@@ -16,6 +19,8 @@ export interface LoadSample {
   readonly busyMs: number;
   readonly stats: Pick<ProxyStats, 'answers' | 'pools'>;
   readonly onPrimary: RouterLoad['onPrimary'];
+  /** The clients that wait for a connection in a pool that is not growing. */
+  readonly waiting: MemberCounts;
 }
 
 /** Values are rounded, so that the statistics of an idle worker do not change and need not be sent. */
@@ -41,16 +46,14 @@ export class LoadSampler {
     const { answers } = last.stats;
     const averageOnPrimary = (kind: 'reads' | 'writes'): number =>
       samples.slice(1).reduce((sum, { onPrimary }) => sum + onPrimary[kind], 0) / WINDOW_INTERVALS;
-    const averageOfPools = (count: (pool: PoolUsage) => number): Record<string, number> =>
-      sumByMember(
-        samples.slice(1).flatMap(({ stats }) => stats.pools.map(pool => [pool.member, count(pool) / WINDOW_INTERVALS])),
-      );
+    const averageByMember = (count: (sample: LoadSample) => MemberCounts): Record<string, number> =>
+      sumByMember(samples.slice(1).flatMap(sample => count(sample).map(([id, n]) => [id, n / WINDOW_INTERVALS])));
     // By Little's law, the total response time per unit of time is the average number of statements under way. That
     // misses statements that have not ended yet, and the busy connections miss reads that share one.
     const completed = sumByMember(
       Object.entries(answers).map(([id, { sumMs }]) => [id, (sumMs - (first.stats.answers[id]?.sumMs ?? 0)) / spanMs]),
     );
-    const busy = averageOfPools(({ connections, idle }) => connections - idle);
+    const busy = averageByMember(({ stats }) => stats.pools.map(pool => [pool.member, pool.connections - pool.idle]));
     return {
       workers: 1,
       saturatedWorkers: Number(utilization >= SATURATED_UTILIZATION),
@@ -59,13 +62,13 @@ export class LoadSampler {
       running: Object.fromEntries(
         Object.keys({ ...completed, ...busy }).map(id => [id, Math.max(completed[id] ?? 0, busy[id] ?? 0)]),
       ),
-      waiting: averageOfPools(({ waiting }) => waiting),
+      waiting: averageByMember(({ waiting }) => waiting),
       onPrimary: { reads: averageOnPrimary('reads'), writes: averageOnPrimary('writes') },
     };
   }
 }
 
-function sumByMember(entries: readonly (readonly [string, number])[]): Record<string, number> {
+function sumByMember(entries: MemberCounts): Record<string, number> {
   const sums = new Map<string, number>();
   for (const [id, value] of entries) if (value > 0) sums.set(id, (sums.get(id) ?? 0) + value);
   return Object.fromEntries([...sums].map(([id, sum]) => [id, Math.round(sum * 100) / 100]));

@@ -149,6 +149,7 @@ function startStatsReports(
       busyMs: performance.eventLoopUtilization().active,
       stats: counters,
       onPrimary: server.countWorkOnPrimary(),
+      waiting: server.countWaitingAtLimits(),
     });
     const stats = {
       ...counters,
