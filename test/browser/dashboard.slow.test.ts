@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest';
 import { findSession } from '../e2e/proxy/activity.ts';
 import { primaryOf } from '../support/cluster.ts';
 import { has } from '../support/requirements.ts';
-import { APPEARANCES, findAccessibilityViolations, screenshot } from './browser.ts';
+import { APPEARANCES, findAccessibilityViolations, SCREEN_SIZES, screenshot } from './browser.ts';
 import { useDashboard } from './fixture.ts';
 
 describe.runIf(has('chromium'))('the dashboard', () => {
@@ -80,6 +80,27 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     await page.close();
   });
 
+  it('shows all servers on the first screen of a phone, and their actions after a tap', async () => {
+    const [, phone] = SCREEN_SIZES;
+    const { page } = await dashboard.open({ width: phone.width, scheme: 'light' });
+    await expect.poll(() => page.locator('.server').count()).toBe(3);
+    const { y, height } = (await page.locator('.server-summary').boundingBox())!;
+    expect(y + height).toBeLessThan(phone.height);
+    expect(await page.evaluate('document.documentElement.scrollHeight')).toBeLessThan(3 * phone.height);
+    await page.getByText('Diagram and actions').click();
+    await page.getByRole('button', { name: 'Make primary' }).first().waitFor();
+    expect(await findAccessibilityViolations(page)).toEqual([]);
+    await page.close();
+  });
+
+  it('shows that actions are locked, and asks for the token', async () => {
+    const { page } = await dashboard.open();
+    await page.getByRole('button', { name: 'Unlocked' }).click();
+    await page.locator('.button-locked', { hasText: 'Remove' }).first().click();
+    await page.getByRole('dialog').getByLabel('token').first().waitFor();
+    await page.close();
+  });
+
   it('works by keyboard: a switchover is previewed, cancelled with Escape, and confirmed with Enter', async () => {
     const { page } = await dashboard.open();
     const before = primaryOf(await dashboard.whenSettled());
@@ -127,6 +148,7 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     const metrics = await (await fetch(`http://127.0.0.1:${dashboard.cluster.httpPort}/metrics`)).text();
     const measured = [...metrics.matchAll(/^understudy_last_failover_phase_seconds\{phase="(.+)"\} (.+)$/gm)];
     expect(measured.map(([, name, seconds]) => `${name} ${Math.round(Number(seconds) * 1000)} ms`)).toEqual(phases);
+    await expect.poll(() => page.getByRole('img', { name: `Failover: ${old.id} → ${next.primary}` }).count()).toBe(3);
     await screenshot(page, 'failover');
     expect(pageErrors).toEqual([]);
     await page.close();

@@ -1,7 +1,7 @@
 import { computeFailoverTiming, type TermRecord } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
 import type { TimedTermRecord } from '../../server/src/api/types.ts';
-import { buildElections } from '../src/model/elections.ts';
+import { buildElections, toChartMarks } from '../src/model/elections.ts';
 import { type EventLine, makeEvents } from './fixtures.ts';
 
 const FAILOVER: readonly EventLine[] = [
@@ -30,6 +30,13 @@ function record(term: number, primary: string, overrides: Partial<TermRecord> = 
   };
   return { ...plain, timing: computeFailoverTiming(plain) };
 }
+
+it('marks the changes of primary in the period of a chart, but not the first primary', () => {
+  const history = [record(1, 'n1', { trigger: 'bootstrap' }), record(2, 'n2'), record(3, 'n3', { raisedAtMs: 900 })];
+  const elections = buildElections([], history);
+  expect(toChartMarks(elections, 0).map(({ label }) => label)).toEqual(['Failover: n2 → n3', 'Failover: n1 → n2']);
+  expect(toChartMarks(elections, 600)).toEqual([{ atMs: 890, label: 'Failover: n2 → n3' }]);
+});
 
 describe('buildElections', () => {
   it('takes the times from the history, and only the explanations from the events', () => {

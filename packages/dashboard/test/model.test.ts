@@ -9,10 +9,22 @@ import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptional
 import { summarizeLogicalSlots } from '../src/model/logical-slots.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
 import { buildOperationPreview } from '../src/model/preview.ts';
+import { summarizeProtection } from '../src/model/protection.ts';
 import { describeApplyDelayAndUpstream, findUpstream } from '../src/model/replica-config.ts';
 import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
 const LIVE = { kind: 'live' } as const;
+
+it.each([
+  ['healthy', {}, 'protected'],
+  ['no-primary', { protected: false, doubt: 'there is no current report on the settings of n1' }, 'on hold'],
+  ['degraded', { protected: false, doubt: 'settings were overridden (fsync on n1)' }, 'not confirmed'],
+  ['degraded', { protected: false, acks: 0, cohort: [] }, 'not protected'],
+  ['no-primary', { protected: false, acks: 0, mode: 'async' }, 'not protected'],
+] as const)('the acknowledged writes of a %s cluster with %j are %s', (verdict, overrides, state) => {
+  const durability = { ...makeStatus().durability, ...overrides };
+  expect(summarizeProtection(makeStatus({ verdict, durability })).state).toBe(state);
+});
 
 describe('formats', () => {
   it.each([

@@ -54,6 +54,29 @@ export function electionDurationMs({ phases }: FailoverTiming): number {
   return phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
 
+/** Returns a text such as `Failover: n1 → n2`. */
+export function formatElectionTitle({ cause, from, to }: Election): string {
+  if (cause === 'first') return `First primary: ${to}`;
+  const name = cause.charAt(0).toUpperCase() + cause.slice(1);
+  if (from !== null && from === to) return `${name}: ${to} remains the primary`;
+  return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
+}
+
+/** A moment that the charts mark. `atMs` is a wall-clock time. */
+export interface ChartMark {
+  readonly atMs: number;
+  readonly label: string;
+}
+
+/** Marks the start of each change of primary from `sinceMs` on, newest first. */
+export function toChartMarks(elections: readonly Election[], sinceMs: number): readonly ChartMark[] {
+  return elections
+    .filter(
+      ({ cause, outcome, startedAtMs }) => cause !== 'first' && outcome !== 'superseded' && startedAtMs >= sinceMs,
+    )
+    .map(election => ({ atMs: election.startedAtMs, label: formatElectionTitle(election) }));
+}
+
 /** A term that began without an election, such as that of a restore, has no phases and is complete at once. */
 export function isChangeComplete({ timing }: TimedTermRecord): boolean {
   return timing.totalMs !== null || timing.phases.length === 0;

@@ -34,7 +34,7 @@ export interface DiagramLayout {
 }
 
 const CARD_WIDTH = { min: 168, compact: 252, max: 380 } as const;
-const CARD_HEIGHT = 208;
+const CARD_HEIGHT = 196;
 const COLUMN_GAP = 14;
 const ROUTER_SIZE = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 /** Vertical space for the arrows from the router to the cards. */

@@ -5,10 +5,10 @@ import { computed, type ReadonlySignal, type Signal, signal } from '@preact/sign
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type { ResourceUsageResponse, StatusDocument, TimedTermRecord } from '../../../server/src/api/types.ts';
 import type { DashboardOperation } from '../api/operation.ts';
-import { buildElections, type Election } from '../model/elections.ts';
+import { buildElections, type ChartMark, type Election, toChartMarks } from '../model/elections.ts';
 import type { EventFilter } from '../model/events.ts';
 import type { ConnectionState } from '../model/notices.ts';
-import type { ChartSample } from '../model/samples.ts';
+import { type ChartSample, SAMPLE_WINDOW_MS } from '../model/samples.ts';
 
 /**
  * The open dialog; there is at most one. The `unlock` dialog asks for the API token. Its `pendingOperation` continues
@@ -37,6 +37,9 @@ export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
   buildElections(clusterEvents.value, termHistory.value ?? []),
 );
 export const latestChartSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
+export const chartMarks: ReadonlySignal<readonly ChartMark[]> = computed(() =>
+  latestChartSample.value ? toChartMarks(elections.value, latestChartSample.value.atMs - SAMPLE_WINDOW_MS) : [],
+);
 
 /**
  * Opens the confirmation dialog for an operation. If no API token is set, first opens the dialog that asks for the

@@ -1,6 +1,6 @@
 // The root component, which lays out the panels and shows the open dialog.
 
-import type { JSX } from 'preact';
+import type { ComponentChildren, JSX } from 'preact';
 import { activeDialog, clusterStatus } from '../state/store.ts';
 import { tourStatus } from '../state/tour.ts';
 import { ActivityPanel } from './activity.tsx';
@@ -11,8 +11,10 @@ import { ElectionsPanel } from './elections-panel.tsx';
 import { EventsPanel } from './events.tsx';
 import { PageHeader } from './header.tsx';
 import { HealthBanner } from './health-banner.tsx';
+import { useIsPhone } from './hooks.ts';
 import { MemberDialog } from './member-dialog.tsx';
 import { ReadsPanel } from './reads.tsx';
+import { ServerSummary } from './server-summary.tsx';
 import { StatementStatisticsPanel } from './statement-statistics.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
@@ -56,6 +58,7 @@ export function ClientsPage(): JSX.Element {
 const MAX_MEMBERS_SIDE_BY_SIDE = 4;
 
 export function App(): JSX.Element {
+  const isPhone = useIsPhone();
   const hasManyMembers = (clusterStatus.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE;
   return (
     <>
@@ -66,23 +69,49 @@ export function App(): JSX.Element {
         <TourPanel />
         <main>
           <HealthBanner />
-          <TopologyPanel />
+          {isPhone && tourStatus.value === null && <ServerSummary />}
+          <FoldedOnPhone title="Diagram and actions">
+            <TopologyPanel />
+          </FoldedOnPhone>
           <LagChart />
           <TrafficChart />
           <div class="beside">
             <ElectionsPanel />
-            <CapacityPanel />
-            <EventsPanel />
+            <FoldedOnPhone title="Resource usage">
+              <CapacityPanel />
+            </FoldedOnPhone>
+            <FoldedOnPhone title="Events">
+              <EventsPanel />
+            </FoldedOnPhone>
           </div>
         </main>
       </div>
       <div class="wide">
-        <ReadsPanel />
+        <FoldedOnPhone title="Reads on replicas">
+          <ReadsPanel />
+        </FoldedOnPhone>
         <ActivityPanel />
         <StatementsPanel />
         <StatementStatisticsPanel />
       </div>
       <ActiveDialog />
     </>
+  );
+}
+
+/** On a phone, shows only the title of a long panel until the user opens it. */
+function FoldedOnPhone({
+  title,
+  children,
+}: {
+  readonly title: string;
+  readonly children: ComponentChildren;
+}): ComponentChildren {
+  if (!useIsPhone()) return children;
+  return (
+    <details class="fold">
+      <summary>{title}</summary>
+      {children}
+    </details>
   );
 }

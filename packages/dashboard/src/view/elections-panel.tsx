@@ -2,8 +2,8 @@
 
 import type { FailoverPhaseName } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { type Election, electionDurationMs } from '../model/elections.ts';
-import { formatBytes, formatTimeOfDay } from '../model/format.ts';
+import { type Election, electionDurationMs, formatElectionTitle } from '../model/elections.ts';
+import { formatBytes, formatTimeOfDay, pluralize } from '../model/format.ts';
 import { elections, termHistory } from '../state/store.ts';
 
 const PHASE_DESCRIPTIONS: Readonly<Record<FailoverPhaseName, string>> = {
@@ -20,6 +20,9 @@ const MAX_SHOWN = 8;
 export function ElectionsPanel(): JSX.Element {
   const shown = elections.value.slice(0, MAX_SHOWN);
   const longestMs = Math.max(1, ...shown.map(electionDurationMs));
+  const entries = shown.map((election, i) => (
+    <ElectionEntry key={election.term} election={election} longestMs={longestMs} isNewest={i === 0} />
+  ));
   return (
     <section class="panel elections" aria-labelledby="elections-title">
       <header class="panel-head">
@@ -30,11 +33,15 @@ export function ElectionsPanel(): JSX.Element {
           {termHistory.value === null ? 'Loading…' : 'None yet. Choose “Make primary” on a replica to see one.'}
         </p>
       ) : (
-        <ol tabIndex={0} aria-label="Changes of the primary, newest first">
-          {shown.map((election, i) => (
-            <ElectionEntry key={election.term} election={election} longestMs={longestMs} isNewest={i === 0} />
-          ))}
-        </ol>
+        <>
+          <ol aria-label="The last change of the primary">{entries[0]}</ol>
+          {entries.length > 1 && (
+            <details class="earlier">
+              <summary>{pluralize(entries.length - 1, 'earlier change')}</summary>
+              <ol aria-label="Earlier changes of the primary, newest first">{entries.slice(1)}</ol>
+            </details>
+          )}
+        </>
       )}
     </section>
   );
@@ -50,7 +57,7 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
   return (
     <li class={`election outcome-${election.outcome}`}>
       <div class="election-head">
-        <h3 title={`Term ${election.term}`}>{electionTitle(election)}</h3>
+        <h3 title={`Term ${election.term}`}>{formatElectionTitle(election)}</h3>
         <strong class="total">
           {election.totalMs !== null && `${election.totalMs} ms`}
           {election.outcome !== 'complete' && election.outcome.replace('-', ' ')}
@@ -77,13 +84,6 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
       )}
     </li>
   );
-}
-
-function electionTitle({ cause, from, to }: Election): string {
-  if (cause === 'first') return `First primary: ${to}`;
-  const name = cause.charAt(0).toUpperCase() + cause.slice(1);
-  if (from !== null && from === to) return `${name}: ${to} remains the primary`;
-  return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
 }
 
 /** Shows an election's phases twice: as a bar scaled to the slowest election, and as a list of durations. */

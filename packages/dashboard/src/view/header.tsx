@@ -2,8 +2,9 @@
 
 import type { JSX } from 'preact';
 import { storeToken } from '../api/token.ts';
-import { activeDialog, apiToken, clusterStatus, connectionState, requestOperation } from '../state/store.ts';
+import { activeDialog, apiToken, clusterStatus, connectionState } from '../state/store.ts';
 import { Icon } from './icons.tsx';
+import { OperationButton } from './operation-button.tsx';
 import { TourButton } from './tour.tsx';
 
 /** Shows the cluster's name, the connection state, and the cluster-wide actions. */
@@ -37,34 +38,18 @@ function ConnectionIndicator(): JSX.Element {
 
 function ClusterActions(): JSX.Element {
   const paused = clusterStatus.value?.paused ?? false;
-  const hasNoStatus = clusterStatus.value === null;
   return (
     <div class="toolbar" role="toolbar" aria-label="Cluster">
       <TourButton />
-      <button
-        type="button"
-        class="button"
-        disabled={hasNoStatus}
-        onClick={() => requestOperation({ kind: 'add-replica' })}
-      >
-        <Icon name="plus" /> Add replica
-      </button>
-      <button
-        type="button"
-        class="button"
-        disabled={hasNoStatus}
-        onClick={() => requestOperation({ kind: paused ? 'resume' : 'pause' })}
-      >
-        <Icon name={paused ? 'play' : 'pause'} /> {paused ? 'Resume' : 'Pause'}
-      </button>
-      <button
-        type="button"
-        class="button"
-        disabled={hasNoStatus}
-        onClick={() => requestOperation({ kind: 'failover', acceptDataLoss: false })}
-      >
-        <Icon name="bolt" /> Failover
-      </button>
+      <OperationButton operation={{ kind: 'add-replica' }} icon="plus">
+        Add replica
+      </OperationButton>
+      <OperationButton operation={{ kind: paused ? 'resume' : 'pause' }} icon={paused ? 'play' : 'pause'}>
+        {paused ? 'Resume' : 'Pause'}
+      </OperationButton>
+      <OperationButton operation={{ kind: 'failover', acceptDataLoss: false }} icon="bolt">
+        Failover
+      </OperationButton>
       <LockButton />
     </div>
   );

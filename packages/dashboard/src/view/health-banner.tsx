@@ -3,8 +3,9 @@
 import type { JSX } from 'preact';
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { summarizeArchive } from '../model/archive.ts';
-import { formatList, formatTimeOfDay } from '../model/format.ts';
+import { formatTimeOfDay } from '../model/format.ts';
 import { buildHealthNotices, type HealthNotice } from '../model/notices.ts';
+import { summarizeProtection } from '../model/protection.ts';
 import { clusterStatus, connectionState, elections, resourceUsage } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { MessageText } from './message-text.tsx';
@@ -57,6 +58,7 @@ function KeyFigures(): JSX.Element {
   const change = cluster?.primarySince?.kind === 'setup' ? undefined : cluster?.primarySince;
   const lastElection = elections.value.find(election => election.outcome === 'complete');
   const currentElection = cluster?.primary && lastElection?.to === cluster.primary ? lastElection : null;
+  const protection = cluster && summarizeProtection(cluster);
   return (
     <dl class={cluster?.archive ? 'facts with-archive' : 'facts'}>
       <div>
@@ -79,8 +81,8 @@ function KeyFigures(): JSX.Element {
       </div>
       <div>
         <dt>Acknowledged writes</dt>
-        <dd>{cluster ? (cluster.durability.protected ? 'protected' : 'not protected') : '–'}</dd>
-        <dd class="aside">{cluster ? describeDurability(cluster.durability) : '\u00a0'}</dd>
+        <dd>{protection?.state ?? '–'}</dd>
+        <dd class="aside">{protection?.note ?? '\u00a0'}</dd>
       </div>
       {cluster?.archive && <ArchiveSummary archive={cluster.archive} />}
     </dl>
@@ -98,23 +100,4 @@ function ArchiveSummary({ archive }: { readonly archive: ArchiveStatus }): JSX.E
       </dd>
     </div>
   );
-}
-
-/**
- * Describes which standbys a commit waits for. `cohort` lists the synchronous standbys, and `acks` is how many of them
- * must acknowledge a commit.
- */
-function describeDurability({
-  mode,
-  acks,
-  cohort,
-}: {
-  readonly mode: string;
-  readonly acks: number;
-  readonly cohort: readonly string[];
-}): string {
-  if (mode === 'async') return 'commits wait for no replica (async)';
-  return acks === 0
-    ? 'no replica has to acknowledge'
-    : `waits for ${acks === cohort.length ? formatList(cohort) : `${acks} of ${cohort.join(', ')}`}`;
 }

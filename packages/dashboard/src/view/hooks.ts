@@ -1,23 +1,31 @@
-// Preact hooks that track the browser's colour scheme and the size of an element.
+// Preact hooks that track the browser's colour scheme, the width of the screen and the size of an element.
 
 import type { RefObject } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-
-const DARK_SCHEME_QUERY = '(prefers-color-scheme: dark)';
 
 /**
  * Returns the user's preferred colour scheme, and re-renders the component when the preference changes. Charts need
  * this hook because style sheets do not apply to the content of a canvas.
  */
 export function useColorScheme(): 'dark' | 'light' {
-  const [dark, setDark] = useState(() => matchMedia(DARK_SCHEME_QUERY).matches);
+  return useMediaQuery('(prefers-color-scheme: dark)') ? 'dark' : 'light';
+}
+
+/** Returns true on a screen as narrow as a phone's. The style sheets use the same width. */
+export function useIsPhone(): boolean {
+  return useMediaQuery('(width < 560px)');
+}
+
+function useMediaQuery(text: string): boolean {
+  const [matches, setMatches] = useState(() => matchMedia(text).matches);
   useEffect(() => {
-    const query = matchMedia(DARK_SCHEME_QUERY);
-    const update = (): void => setDark(query.matches);
+    const query = matchMedia(text);
+    const update = (): void => setMatches(query.matches);
+    update();
     query.addEventListener('change', update);
     return () => query.removeEventListener('change', update);
-  }, []);
-  return dark ? 'dark' : 'light';
+  }, [text]);
+  return matches;
 }
 
 /**

@@ -6,6 +6,7 @@ import UPlot from 'uplot';
 import 'uplot/dist/uPlot.min.css';
 import { formatTimeOfDay } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
+import { chartMarks } from '../state/store.ts';
 import { useColorScheme, useElementSize } from './hooks.ts';
 
 /**
@@ -35,9 +36,11 @@ interface LineChartProps {
 }
 
 const TIME_TICK_STEPS_SECONDS: readonly number[] = [60, 120, 300];
+/** In CSS pixels. */
+const FONT_SIZE = 11;
 const BINARY_TICK_STEPS: readonly number[] = Array.from({ length: 45 }, (_, i) => 2 ** i);
 
-/** Plots the last five minutes, with the newest values on the right. */
+/** Plots the last five minutes, with the newest values on the right, and marks the changes of primary. */
 export function LineChart(props: LineChartProps): JSX.Element {
   const { title, lines, columns, format, minHeight } = props;
   const [element, width, height] = useElementSize<HTMLDivElement>();
@@ -57,11 +60,12 @@ export function LineChart(props: LineChartProps): JSX.Element {
     return () => instance.destroy();
   }, [configKey, width > 0]);
   useEffect(() => chart.current?.setSize({ width, height }), [width, height]);
-  useEffect(() => chart.current?.setData(columns as UPlot.AlignedData), [columns]);
+  useEffect(() => chart.current?.setData(columns as UPlot.AlignedData), [columns, chartMarks.value]);
   const lastIndex = (columns[0]?.length ?? 0) - 1;
   const shownIndex = hoveredIndex !== null && hoveredIndex <= lastIndex ? hoveredIndex : lastIndex;
   const values = lines.map(({ name, color }, i) => ({ name, color, value: columns[i + 1]?.[shownIndex] ?? null }));
   const summary = values.map(({ name, value }) => `${name} ${value === null ? 'not known' : format(value)}`).join(', ');
+  const markTexts = chartMarks.value.map(({ label, atMs }) => `${label} at ${formatTimeOfDay(atMs)}`);
   return (
     <figure class="chart">
       <figcaption class="legend">
@@ -78,7 +82,7 @@ export function LineChart(props: LineChartProps): JSX.Element {
         class="plot"
         style={{ minHeight: `${minHeight}px` }}
         role="img"
-        aria-label={`${title}: ${summary}`}
+        aria-label={[`${title}: ${summary}`, ...markTexts].join('. ')}
       />
     </figure>
   );
@@ -96,7 +100,7 @@ function buildPlotOptions(
     stroke: color('--muted'),
     grid: { stroke: color('--line'), width: 1 },
     ticks: { show: false },
-    font: '11px system-ui, sans-serif',
+    font: `${FONT_SIZE}px system-ui, sans-serif`,
   };
   return {
     ...size,
@@ -140,9 +144,37 @@ function buildPlotOptions(
       })),
     ],
     hooks: {
+      draw: [plot => drawMarks(plot, color('--text'))],
       setCursor: [
         plot => onHover(plot.cursor.left !== undefined && plot.cursor.left >= 0 ? (plot.cursor.idx ?? null) : null),
       ],
     },
   };
+}
+
+/** Draws a dashed line for each mark, and its label above the plot unless a newer label is in the way. */
+function drawMarks(plot: UPlot, color: string): void {
+  const { ctx, bbox } = plot;
+  const pixel = UPlot.pxRatio;
+  ctx.save();
+  ctx.strokeStyle = ctx.fillStyle = color;
+  ctx.lineWidth = pixel;
+  ctx.setLineDash([3 * pixel, 3 * pixel]);
+  ctx.font = `${FONT_SIZE * pixel}px system-ui, sans-serif`;
+  ctx.textAlign = 'left';
+  ctx.textBaseline = 'bottom';
+  let freeUpToX = Number.POSITIVE_INFINITY;
+  for (const { atMs, label } of chartMarks.peek()) {
+    const x = Math.round(plot.valToPos(atMs / 1000, 'x', true));
+    ctx.beginPath();
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+    ctx.stroke();
+    const { width } = ctx.measureText(label);
+    const left = Math.max(bbox.left, x - width);
+    if (left + width > freeUpToX) continue;
+    ctx.fillText(label, left, bbox.top - 2 * pixel);
+    freeUpToX = left - FONT_SIZE * pixel;
+  }
+  ctx.restore();
 }

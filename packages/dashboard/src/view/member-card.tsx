@@ -3,14 +3,15 @@
 import type { GlossaryKey } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatDuration, formatLagTime, formatList } from '../model/format.ts';
-import { computeReplicationStageLags, findSlowestStage, isLagging, type ReplicationStageLag } from '../model/lag.ts';
+import { formatBytes, formatLagTime, formatList } from '../model/format.ts';
+import { computeReplicationStageLags, findSlowestStage, isLagging } from '../model/lag.ts';
 import { summarizeLogicalSlots } from '../model/logical-slots.ts';
 import { describeApplyDelayAndUpstream, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
-import { activeDialog, requestOperation } from '../state/store.ts';
+import { activeDialog } from '../state/store.ts';
 import { GlossaryTerm } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
+import { OperationButton } from './operation-button.tsx';
 import { positionStyle } from './position.ts';
 
 interface MemberProps {
@@ -50,9 +51,8 @@ export function MemberCard({ rect, member, status }: MemberProps & { readonly re
         <span class="state">{member.state}</span>
       </header>
       <dl class="rows">
-        {isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}
+        {isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} status={status} />}
       </dl>
-      {!isPrimary && <StageLags member={member} status={status} />}
       <SyncStandbyBadge member={member} status={status} isPrimary={isPrimary} />
       <footer>{!isPrimary && <ReplicaActionButtons id={member.id} isCompact={isCompactCard(rect)} />}</footer>
     </article>
@@ -62,18 +62,12 @@ export function MemberCard({ rect, member, status }: MemberProps & { readonly re
 function ReplicaActionButtons({ id, isCompact }: { readonly id: string; readonly isCompact: boolean }): JSX.Element {
   return (
     <>
-      <button type="button" class="button" onClick={() => requestOperation({ kind: 'switchover', to: id })}>
-        {!isCompact && <Icon name="swap" />} Make primary
-      </button>
-      <button
-        type="button"
-        class="button button-remove"
-        aria-label={`Remove ${id}`}
-        title={`Remove ${id}`}
-        onClick={() => requestOperation({ kind: 'remove-replica', id })}
-      >
-        <Icon name="trash" /> {isCompact ? '' : 'Remove'}
-      </button>
+      <OperationButton operation={{ kind: 'switchover', to: id }} icon={isCompact ? null : 'swap'}>
+        Make primary
+      </OperationButton>
+      <OperationButton operation={{ kind: 'remove-replica', id }} icon="trash" label={`Remove ${id}`}>
+        {!isCompact && 'Remove'}
+      </OperationButton>
     </>
   );
 }
@@ -97,12 +91,20 @@ function PrimaryRows({ member, status }: MemberProps): JSX.Element {
   );
 }
 
-function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element {
+/** A lagging replica shows the stage at which its WAL is queued, in place of its port. Its dialog has all stages. */
+function ReplicaRows({ member, status }: MemberProps): JSX.Element {
+  const primary = status.members.find(candidate => candidate.id === status.primary);
+  const slowestStage = findSlowestStage(computeReplicationStageLags(primary, member), member);
   return (
     <>
       <Row name="LSN">
         <LsnWithTimeline member={member} />
       </Row>
+      {slowestStage === null ? (
+        <Row name="Port">{member.port}</Row>
+      ) : (
+        <Row name="WAL" highlight="lagging">{`not yet ${slowestStage}`}</Row>
+      )}
       {member.detail === null ? (
         <Row name="Lag" glossaryKey="lag" highlight={isLagging(member) ? 'lagging' : undefined}>
           {member.lagBytes === null ? '–' : `${formatBytes(member.lagBytes)} · ${formatLagTime(member.lagMs)}`}
@@ -114,28 +116,6 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
       )}
     </>
   );
-}
-
-/** Shows how far each replication stage is behind the primary, and highlights the bottleneck. */
-function StageLags({ member, status }: MemberProps): JSX.Element {
-  const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stages = computeReplicationStageLags(primary, member);
-  const slowestStage = findSlowestStage(stages, member);
-  return (
-    <dl class="stages" aria-label="Lag by stage">
-      {stages.map(stage => (
-        <div key={stage.name} class={stage.name === slowestStage ? 'slow' : undefined} title={describeStage(stage)}>
-          <dt>{stage.name}</dt>
-          <dd>{stage.bytes === null ? '–' : stage.bytes === 0 ? 'no lag' : `${formatBytes(stage.bytes)} behind`}</dd>
-        </div>
-      ))}
-    </dl>
-  );
-}
-
-function describeStage({ name, bytes, ms }: ReplicationStageLag): string {
-  if (bytes === null) return `How much WAL is not ${name} is not known`;
-  return `${formatBytes(bytes)} of the primary's WAL ${ms === null ? 'are' : `and ${formatDuration(ms)} are`} not ${name} yet`;
 }
 
 /** An LSN with its timeline. */

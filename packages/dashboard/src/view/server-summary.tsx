@@ -1,4 +1,5 @@
-// One row with the role and load of every server. The tour shows it where the topology diagram does not fit beside it.
+// One row with the role and load of every server. It stands in for the topology diagram on a phone, and where the
+// diagram does not fit beside the tour.
 
 import type { JSX } from 'preact';
 import { formatLagTime, formatRate } from '../model/format.ts';

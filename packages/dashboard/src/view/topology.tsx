@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatLagTime, formatRate, pluralize } from '../model/format.ts';
+import { formatRate, pluralize } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
 import { findUpstream } from '../model/replica-config.ts';
 import type { StatementRates } from '../model/samples.ts';
@@ -146,11 +146,10 @@ function getWalFlowState(member: MemberStatus): Flow['state'] {
   return isLagging(member) ? 'lagging' : 'flowing';
 }
 
-function walLabel(member: MemberStatus): string {
+/** A healthy stream has no label, because the replica's card shows its lag. */
+function walLabel(member: MemberStatus): string | null {
   if (member.detail !== null || member.state !== 'running') return member.detail ?? member.state;
-  return member.lagBytes === null
-    ? 'lag not known'
-    : `lag ${formatBytes(member.lagBytes)} · ${formatLagTime(member.lagMs)}`;
+  return isLagging(member) ? 'lagging' : null;
 }
 
 function Arrows({ layout, flows }: { readonly layout: DiagramLayout; readonly flows: readonly Flow[] }): JSX.Element {
