@@ -56,7 +56,6 @@ async function captureDocsImages(directory: string): Promise<void> {
     await pause(BEFORE_MS);
     process.stdout.write((await cluster.command('test', 'kill-primary')).stdout);
     await pause(AFTER_MS);
-    await narrow.evaluate('document.querySelector(".elections").scrollIntoView({ block: "end" }); scrollBy(0, 12)');
     await take('failover');
   });
   for (const page of pages) {

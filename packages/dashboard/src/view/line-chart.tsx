@@ -127,8 +127,8 @@ function buildPlotOptions(
       {
         ...axis,
         size: 62,
-        // A low chart needs closer ticks, or its axis would show only 0.
-        space: plot => Math.min(34, plot.height / 6),
+        // A low chart needs close ticks to show more than 0, and a high one wide ticks to show round numbers.
+        space: plot => plot.height / 6,
         ...(props.usesBinaryTicks ? { incrs: [...BINARY_TICK_STEPS] } : {}),
         values: (_, ticks) => ticks.map(props.format),
       },
