@@ -22,13 +22,24 @@ const PACKAGES = {
 const LAYERS = {
   'core/src': 'activity import archive wal failover continuity routing schemas cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
-  'sql/src': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
-  'router/src': 'session continuity frontend state lanes catalog freshness topology requests pool backend stats',
+  'sql/src': 'classify catalog transaction fingerprint replay statement builtins syntax',
+  'router/src':
+    'session continuity replay speculation frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
     'testing cli supervisor kubernetes operations provision machine settings status cluster-dir tour api proxy-process certificates log',
   'agent/src': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'postgres/src': 'import inspection rewind datadir instance script config formats client install',
+};
+
+/**
+ * A mechanism has one folder, although lower layers record for it or hold its shared state. The files that those layers
+ * need count as part of the layer under which they are listed, both for what they import and for who imports them.
+ */
+const FILES_OF_LOWER_LAYERS = {
+  'router/src/state': ['replay/response-digest.ts', 'replay/sequence-values.ts'],
+  'router/src/freshness': ['speculation/speculative-reads.ts'],
+  'router/src/topology': ['replay/replay-gate.ts', 'replay/shared-replays.ts'],
 };
 
 // A rule for a folder that has moved would match no file, and pass.
@@ -54,9 +65,15 @@ const entryPointRules = ['sql', 'os', 'postgres', 'router', 'proxy', 'store', 'a
 
 const layerRules = Object.entries(LAYERS).flatMap(([parent, list]) => {
   const layers = list.split(' ');
+  const listedUnder = layer => FILES_OF_LOWER_LAYERS[`${parent}/${layer}`] ?? [];
+  const notListed = layers
+    .flatMap(listedUnder)
+    .map(file => `(?!${file})`)
+    .join('');
+  const pathsOf = layer => [`${notListed}${layer}/`, ...listedUnder(layer)].map(path => `^packages/${parent}/${path}`);
   return layers.slice(1).map((layer, index) =>
-    forbid(`${parent}/${layer}-imports-only-lower-layers`, `^packages/${parent}/${layer}/`, {
-      path: `^packages/${parent}/(${layers.slice(0, index + 1).join('|')})/`,
+    forbid(`${parent}/${layer}-imports-only-lower-layers`, pathsOf(layer), {
+      path: layers.slice(0, index + 1).flatMap(pathsOf),
     }),
   );
 });

@@ -14,6 +14,8 @@ import { SessionEnded } from '../backend/errors.ts';
 import type { RouterFailure } from '../errors.ts';
 import { COMMIT_TAG } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import { joinReplayGateIfLocked } from '../replay/replay-trigger.ts';
+import { findUnnoticedWrites } from '../replay/unnoticed-writes.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
@@ -21,8 +23,6 @@ import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
 import { mayHaveHadOutsideEffects } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
-import { joinReplayGateIfLocked } from './replay-trigger.ts';
-import { findUnnoticedWrites } from './unnoticed-writes.ts';
 
 type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue' | 'responder'>;
 

@@ -16,6 +16,10 @@ import { fetchSnapshot } from '../backend/snapshot.ts';
 import { type RouterFailure, transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { readLocksAfterReplay } from '../replay/replay-locks.ts';
+import { forceTransactionIntoFailedState, replayTransaction } from '../replay/replay-transaction.ts';
+import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from '../replay/replay-trigger.ts';
+import { findUnnoticedWrites } from '../replay/unnoticed-writes.ts';
 import { type ClientRequest, getCommitOrRollback, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/description/statements.ts';
@@ -31,10 +35,6 @@ import {
 } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { resolveLostRequest } from './lost-request.ts';
-import { forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
-import { readLocksAfterReplay } from './replay-locks.ts';
-import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from './replay-trigger.ts';
-import { findUnnoticedWrites } from './unnoticed-writes.ts';
 
 type Components = SessionComponents<
   | 'context'

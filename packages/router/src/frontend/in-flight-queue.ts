@@ -26,6 +26,7 @@ import {
 } from '../backend/prepared-statements.ts';
 import { sameBytes } from '../backend/statement-description.ts';
 import { commitNotReplicatedError, queryCanceledError, RouterFailure } from '../errors.ts';
+import { addErrorToDigest, ResponseDigest } from '../replay/response-digest.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { addConsoleHint, UNDEFINED_OBJECT } from '../requests/console-hints.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -40,7 +41,6 @@ import {
 } from '../state/in-flight-request.ts';
 import { MAX_DIGESTED_RESPONSE_BYTES, MAX_INSERT_RETURNING_BYTES } from '../state/open-transaction.ts';
 import type { StartupSettingResets } from '../state/resets.ts';
-import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
 import type { SessionContext } from './session-context.ts';
 import { isTerminationMeantForHolder } from './termination.ts';

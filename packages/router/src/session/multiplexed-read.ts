@@ -1,14 +1,13 @@
 // The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other
 // clients, and its response arrives fully buffered. A session has at most one such read in flight.
 //
-// The response to a speculative read (see freshness/speculative-reads.ts) stays buffered until it has been validated.
+// The response to a speculative read (see speculation/speculative-reads.ts) stays buffered until it has been validated.
 
 import { performance } from 'node:perf_hooks';
 import { type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import { INTERNAL } from '../backend/pending-responses.ts';
-import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -21,11 +20,12 @@ import {
 import type { LaneProfile } from '../lanes/lane-checkout.ts';
 import { type LaneTarget, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
+import { digestResponse } from '../replay/response-digest.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { repeatSetup } from '../requests/repeat-setup.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
-import { digestResponse } from '../state/response-digest.ts';
+import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
 import { learnFromReplicaRefusal } from './replica-refusal.ts';
 import type { DispatchResult } from './request-sender.ts';
 

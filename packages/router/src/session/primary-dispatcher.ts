@@ -16,7 +16,6 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
-import { findUnnoticedWrites } from '../continuity/unnoticed-writes.ts';
 import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
@@ -24,6 +23,7 @@ import type { SessionComponents, SessionLoop } from '../frontend/session-compone
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS, toStartupFailure } from '../frontend/session-startup.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
+import { findUnnoticedWrites } from '../replay/unnoticed-writes.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';

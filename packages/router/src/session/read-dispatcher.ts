@@ -23,11 +23,11 @@ import {
   RouterFailure,
   standbyClusterWriteError,
 } from '../errors.ts';
-import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { CoalescedReader } from './coalesced-read.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';

@@ -16,10 +16,10 @@ import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } fr
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { fetchSnapshot } from '../backend/snapshot.ts';
-import { forceTransactionIntoFailedState } from '../continuity/replay.ts';
 import { transactionLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { forceTransactionIntoFailedState } from '../replay/replay-transaction.ts';
 import { type ClientRequest, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionAuditor } from './auditor.ts';

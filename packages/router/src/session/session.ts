@@ -11,7 +11,6 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
-import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../continuity/replay-trigger.ts';
 import { SessionLossHandler } from '../continuity/session-loss-handler.ts';
 import {
   type CancelCause,
@@ -36,6 +35,7 @@ import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
 import type { UploadingClient } from '../frontend/upload-gate.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
+import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../replay/replay-trigger.ts';
 import {
   type ClientMessage,
   type ClientRequest,

@@ -6,12 +6,12 @@ import { BackendMessageType, type ErrorFields, type TransactionStatus } from '@u
 import type { BackendConnection, MessageRange } from '../backend/connection.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { RouterFailure } from '../errors.ts';
+import { ResponseDigest } from '../replay/response-digest.ts';
+import { mayReturnSequenceValues } from '../replay/sequence-values.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { getLastDescription } from '../requests/description/describe-request.ts';
 import { type OpenPortals } from '../requests/description/request-description.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
-import { ResponseDigest } from './response-digest.ts';
-import { mayReturnSequenceValues } from './sequence-values.ts';
 
 /** A request that a backend is working on. Only `InFlightQueue` changes it. */
 export interface InFlightRequest {

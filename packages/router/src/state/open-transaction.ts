@@ -46,7 +46,7 @@ export interface RecordedRequest {
   readonly request: ClientRequest;
   /** Checksum of the response; see `ResponseDigest`. */
   readonly digest: string;
-  /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
+  /** Rows returned by an INSERT, if they were kept; see replay/sequence-values.ts. */
   readonly returnedRows: readonly Buffer[];
   /**
    * True if the transaction had already failed before this request. A replay may not repeat that failure, for example
@@ -137,7 +137,7 @@ class Transaction {
   hasReusedSequenceValues = false;
   /**
    * Set if reads ran on a primary before the first write: the classifier's generation for the first of them, and the
-   * time at which the last one completed (monotonic clock). See `continuity/unnoticed-writes.ts`.
+   * time at which the last one completed (monotonic clock). See `replay/unnoticed-writes.ts`.
    */
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
   /** True if the transaction may have changed a setting, so that its reads could give other results outside it. */

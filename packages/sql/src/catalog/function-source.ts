@@ -13,10 +13,10 @@ import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '..
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { CURRENT_TIME_FUNCTIONS, isTimeDependentFunction } from '../builtins/time-functions.ts';
+import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
-import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';

@@ -3,10 +3,10 @@
 
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
+import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { getListField, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
-import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import type { StatementReferences } from './collect-references.ts';
 import { type ClassificationContext, ResolvedReferences } from './resolve-references.ts';
 

@@ -1,9 +1,9 @@
 // Parses a fingerprint one statement at a time, if the parser cannot take it as a whole.
 
 import { MAX_FINGERPRINT_BYTES } from '../fingerprint/buffer.ts';
-import { splitStatements } from '../rewrite/statement-ends.ts';
 import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
 import type { ParseNode, SqlParser } from '../syntax/parser.ts';
+import { splitStatements } from '../syntax/statement-ends.ts';
 import { forEachToken } from '../syntax/tokenizer.ts';
 import { decodeUtf8 } from '../syntax/utf8.ts';
 import { type ScannedQuery, SUMMARY_PREFIX, scanQuery } from './scanned-query.ts';

@@ -1,8 +1,8 @@
 // Finds what may reset a setting in a script that is too long to be analyzed as a whole.
 
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
-import { splitStatements } from '../rewrite/statement-ends.ts';
 import type { LocatedStatement, ScriptResets, SessionEffect } from '../statement/parsed-query.ts';
+import { splitStatements } from '../syntax/statement-ends.ts';
 import { forEachToken, type SqlToken, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import type { SqlClassifier } from './classifier.ts';
 

@@ -27,9 +27,9 @@ const WITH_FIXED_PATH = [
   'router/src/catalog/result-type-check.ts',
   'router/src/freshness/commit-visibility.ts',
   'router/src/freshness/position-monitor.ts',
-  'router/src/continuity/replay-locks.ts',
+  'router/src/replay/replay-locks.ts',
   'router/src/session/replica-read-monitor.ts',
-  'router/src/topology/replay-gate.ts',
+  'router/src/replay/replay-gate.ts',
   'router/src/topology/sequence-gate.ts',
 ];
 /** These files describe or recognize SQL, and send none. */

@@ -1,4 +1,4 @@
-// The basic cases of ../lost-commits.slow.test.ts, ../lost-locks.slow.test.ts and ../continuity.slow.test.ts.
+// The basic cases of lost-commits.slow.test.ts and ../replay/lost-locks.slow.test.ts.
 
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';

@@ -8,9 +8,9 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
+import type { RouterEvent } from '../topology/source.ts';
+import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { PrimaryRun, SharedReplays } from './shared-replays.ts';
-import type { RouterEvent } from './source.ts';
-import type { TopologyTracker } from './topology-tracker.ts';
 
 /** The longest time that the gate stays closed. */
 const MAX_CLOSED_MS = 3_000;

@@ -19,12 +19,8 @@ import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
-import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
-import {
-  advanceSequencesPast,
-  type RewrittenInsert,
-  rewriteInsertsToReuseSequenceValues,
-} from '../state/sequence-values.ts';
+import { addErrorToDigest, ResponseDigest } from './response-digest.ts';
+import { advanceSequencesPast, type RewrittenInsert, rewriteInsertsToReuseSequenceValues } from './sequence-values.ts';
 
 const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 

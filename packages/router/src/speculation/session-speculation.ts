@@ -1,4 +1,4 @@
-// Speculative reads on a session's own connection (see freshness/speculative-reads.ts). The connection holds back its
+// Speculative reads on a session's own connection (see speculative-reads.ts). The connection holds back its
 // input until the read's probe is answered. A fresh response then takes the usual path, whatever its size. A stale one
 // is discarded, and the read is routed again.
 
@@ -6,11 +6,11 @@ import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { ConsistencyLevel, ReadRoutingOptions } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import type { SessionComponents } from './session-components.ts';
+import type { SpeculativeRead } from './speculative-reads.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends'>;
 

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { ResponseDigest } from '../../src/state/response-digest.ts';
+import { ResponseDigest } from '../../src/replay/response-digest.ts';
 
 /** Returns the digest of these rows when they arrive in pieces of these lengths, repeated cyclically. */
 function digestOf(rows: readonly Buffer[], cuts: readonly number[]): string {

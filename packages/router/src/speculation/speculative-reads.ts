@@ -20,8 +20,8 @@ import {
   type TimelinePosition,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { type PositionReport, requestPositionReport } from './position-report.ts';
-import type { PositionTracker } from './position-tracker.ts';
+import { type PositionReport, requestPositionReport } from '../freshness/position-report.ts';
+import type { PositionTracker } from '../freshness/position-tracker.ts';
 
 /** A stale read has run in vain. A replica may waste this share of its attempts, and the other reads wait. */
 const WASTE_SHARE = 1 / 8;

@@ -11,7 +11,7 @@ import { type CachedQueryText, copyText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { type ClientMessage, type ClientRequest, getParseBody } from '../requests/client-request.ts';
 import { changesNameResolution } from '../requests/description/statements.ts';
-import type { RecordedRequest } from './open-transaction.ts';
+import type { RecordedRequest } from '../state/open-transaction.ts';
 
 /**
  * Returns true if the request is exactly one INSERT, in which case the caller should keep the returned rows. A leading

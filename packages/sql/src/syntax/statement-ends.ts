@@ -1,7 +1,7 @@
 // Finds the boundaries between the statements of a multi-statement query.
 
-import { BYTE_CLASS_IDENTIFIER } from '../syntax/byte-classes.ts';
-import { forEachToken, readToken } from '../syntax/tokenizer.ts';
+import { BYTE_CLASS_IDENTIFIER } from './byte-classes.ts';
+import { forEachToken, readToken } from './tokenizer.ts';
 
 /**
  * Returns the byte offset just after the last token of each statement in a valid query. Empty statements are skipped,

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { findStatementEnds } from '../../src/rewrite/statement-ends.ts';
+import { findStatementEnds } from '../../src/syntax/statement-ends.ts';
 
 it.each([
   '',

@@ -15,7 +15,7 @@ import { formatWireMessage, WireClient } from '../../../../../test/support/wire-
 import { WalPositionMonitor } from '../../../src/freshness/position-monitor.ts';
 import { PositionTracker } from '../../../src/freshness/position-tracker.ts';
 import { PrimaryProber } from '../../../src/freshness/primary-probe.ts';
-import { SpeculativeReads } from '../../../src/freshness/speculative-reads.ts';
+import { SpeculativeReads } from '../../../src/speculation/speculative-reads.ts';
 import { connectDirectly } from '../support/statement-results.ts';
 
 let fixture: ProxyFixture;
