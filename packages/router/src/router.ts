@@ -22,8 +22,8 @@ import { GarbageCollector } from './frontend/garbage-collector.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { RouterPeerMessage, SessionContext } from './frontend/session-context.ts';
 import { UploadGate } from './frontend/upload-gate.ts';
-import { CoalescedReads } from './lanes/coalesced-reads.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
+import { SharedReads } from './lanes/shared-reads.ts';
 import type { RouterOptions } from './options.ts';
 import { PoolManager } from './pool/pool-manager.ts';
 import { PoolUserRegistry } from './pool/pool-users.ts';
@@ -185,7 +185,7 @@ export class Router {
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),
       readCosts: new ReadCosts(positions),
-      coalescedReads: new CoalescedReads(),
+      sharedReads: new SharedReads(),
       parameterStatusCache: new ParameterStatusCache(),
       snapshotHolders: new SnapshotHolders(),
       garbageCollector: new GarbageCollector(),

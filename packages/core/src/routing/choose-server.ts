@@ -110,7 +110,7 @@ export function chooseServer(
     const replica = pickReplica(view, request.level, floor, requiredReplicaId, nowMs, random, request.batchReplicaId);
     if (replica !== null)
       return replica === view.primary
-        ? routeToPrimary(view, 'shared-read')
+        ? routeToPrimary(view, 'primary-takes-reads')
         : { kind: 'replica', replica, reason: 'fresh-replica' };
   }
   if (view.outage?.quorum === 'reached') return waitForQuorumOrReplica(view, request, freshness, nowMs);

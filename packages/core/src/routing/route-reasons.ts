@@ -31,8 +31,8 @@ const ROUTE_REASONS = {
     advice:
       'Remove the setting where it is not needed: strong reads are as fresh on a replica. A login trigger implies it.',
   },
-  'shared-read': {
-    description: 'a read, on the primary, which takes its share of the reads (readsOnPrimary: share)',
+  'primary-takes-reads': {
+    description: 'a read, on the primary, which takes part of the reads (readsOnPrimary: share)',
     advice: 'Set routing.readsOnPrimary to fallback to leave these reads to the replicas.',
   },
   'cheaper-on-primary': {
@@ -186,7 +186,7 @@ export const isClassificationCode = (code: RouteReasonCode): code is Classificat
 
 /** The reasons for which a read uses the primary only because that is quicker, or because of a passing condition. */
 const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
-  'shared-read',
+  'primary-takes-reads',
   'cheaper-on-primary',
   'primary-trial',
   'no-replica',

@@ -231,7 +231,7 @@ describe('a read', () => {
     candidate.inFlight = 50;
     expect(route(view).kind).toBe('replica');
     replica.inFlight = 500;
-    expect(route(view)).toMatchObject({ kind: 'primary', reason: 'shared-read' });
+    expect(route(view)).toMatchObject({ kind: 'primary', reason: 'primary-takes-reads' });
   });
 
   it('has a description for every reason', () => {

@@ -10,8 +10,8 @@ import type { LookupServers } from '../freshness/lookup-servers.ts';
 import type { PositionTracker } from '../freshness/position-tracker.ts';
 import type { ReadCosts } from '../freshness/read-costs.ts';
 import type { SessionFloors } from '../freshness/session-floors.ts';
-import type { CoalescedReads } from '../lanes/coalesced-reads.ts';
 import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
+import type { SharedReads } from '../lanes/shared-reads.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -100,7 +100,7 @@ export interface SessionContext {
   readonly pools: PoolManager;
   /** The lanes: backend connections on which the reads of many clients are multiplexed. */
   readonly lanes: MultiplexedLaneManager;
-  readonly coalescedReads: CoalescedReads;
+  readonly sharedReads: SharedReads;
   readonly parameterStatusCache: ParameterStatusCache;
   readonly garbageCollector: GarbageCollector;
   readonly uploads: UploadGate;

@@ -23,7 +23,6 @@ import { SearchPathTracker } from '../state/search-path.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
-import { CoalescedReader } from './coalesced-read.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
@@ -41,6 +40,7 @@ import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
+import { SharedReader } from './shared-read.ts';
 
 /** How long a read waits for the catalog if the primary is away, or going there would probably fail its transaction. */
 const LONG_CATALOG_WAIT_MS = 2_000;
@@ -57,7 +57,7 @@ export class RequestDispatcher {
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
   readonly #keepalive: BackendKeepalive;
   readonly #multiplexedReader: Readonly<MultiplexedReader>;
-  readonly #coalescedReader: Readonly<CoalescedReader>;
+  readonly #sharedReader: Readonly<SharedReader>;
   /** Updated for each request, which is cheaper than a new object. */
   readonly #planContext: { -readonly [Fact in keyof PlanContext]: PlanContext[Fact] };
   readonly #writePredictor = new WritePredictor();
@@ -74,7 +74,7 @@ export class RequestDispatcher {
     const transport = { sendContext, allowsLanes: false, hasSharedLogin: false };
     this.#planContext = { session, ...transport, ...IDLE_ROUTE_CONTEXT };
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
-    const coalescedReader = (this.#coalescedReader = new CoalescedReader(components, loop));
+    const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#continuity = new SessionContinuity(components, waiter);
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.read !== null);
     const preamble = new SessionPreamble(components);
@@ -87,7 +87,7 @@ export class RequestDispatcher {
       this.#checkout,
       sender,
       multiplexedReader,
-      coalescedReader,
+      sharedReader,
       this.#primary,
     );
     this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, sender, auditor, this.#primary);
@@ -113,25 +113,25 @@ export class RequestDispatcher {
 
   /** Call this whenever a request is sent to a server. */
   onSent(request: ClientRequest, route: LastRoute): void {
-    this.#coalescedReader.onSent(request, route);
+    this.#sharedReader.onSent(request, route);
   }
 
   /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
   settle(): boolean {
     if (this.#primary.feedback.command !== null) this.#primary.feedback.settle();
     if (this.#multiplexedReader.read !== null) return false;
-    this.#coalescedReader.finishIfEnded();
-    return !this.#coalescedReader.isWaiting;
+    this.#sharedReader.finishIfEnded();
+    return !this.#sharedReader.isWaiting;
   }
 
   /** Call this if the request cannot be dispatched for now, so that no other session waits for it. */
   postpone(request: ClientRequest): void {
-    if (request === this.#coalescedReader.leadingRequest) this.#coalescedReader.abandon();
+    if (request === this.#sharedReader.leadingRequest) this.#sharedReader.abandon();
   }
 
   /** Fails a read that runs on none of the session's own connections. Returns false if there is none. */
   cancelRead(cause: CancelCause): boolean {
-    if (this.#coalescedReader.cancel(cause)) return true;
+    if (this.#sharedReader.cancel(cause)) return true;
     const { responder, state } = this.#components;
     // The lane may be running another client's read by now. It stops this one by itself if it is slow.
     const request = this.#multiplexedReader.abandon();
@@ -154,7 +154,7 @@ export class RequestDispatcher {
 
   end(): void {
     this.#multiplexedReader.abandon();
-    this.#coalescedReader.abandon();
+    this.#sharedReader.abandon();
   }
 
   /** The path of a request. Each step either passes the request on, finishes it, or makes it wait. */

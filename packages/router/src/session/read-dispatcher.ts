@@ -29,11 +29,11 @@ import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-c
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
 import type { SessionCheckout } from './checkout.ts';
-import type { CoalescedReader } from './coalesced-read.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
+import type { SharedReader } from './shared-read.ts';
 
 type Components = SessionComponents<
   'context' | 'classifier' | 'catalog' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
@@ -48,7 +48,7 @@ export class ReadDispatcher {
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #multiplexedReader: Readonly<MultiplexedReader>;
-  readonly #coalescedReader: Readonly<CoalescedReader>;
+  readonly #sharedReader: Readonly<SharedReader>;
   readonly #primary: PrimaryDispatcher;
   /** The plan of a read that waits for a fresh replica, and the topology and options that the plan was made for. */
   #keptPlan: RequestPlan | null = null;
@@ -60,7 +60,7 @@ export class ReadDispatcher {
     checkout: SessionCheckout,
     sender: RequestSender,
     multiplexedReader: Readonly<MultiplexedReader>,
-    coalescedReader: Readonly<CoalescedReader>,
+    sharedReader: Readonly<SharedReader>,
     primary: PrimaryDispatcher,
   ) {
     this.#components = components;
@@ -68,7 +68,7 @@ export class ReadDispatcher {
     this.#checkout = checkout;
     this.#sender = sender;
     this.#multiplexedReader = multiplexedReader;
-    this.#coalescedReader = coalescedReader;
+    this.#sharedReader = sharedReader;
     this.#primary = primary;
   }
 
@@ -126,8 +126,8 @@ export class ReadDispatcher {
 
     if (last !== undefined) return this.#pipeline(plan, level, wait, last.connection);
     // Without a floor, identical reads of different sessions may wait, or accept a stale answer.
-    if (context.positions.view.outage?.quorum === 'missing') this.#coalescedReader.abandon();
-    else if (plan.mayShare && this.#coalescedReader.enter(request, level) === 'wait') return 'blocked';
+    if (context.positions.view.outage?.quorum === 'missing') this.#sharedReader.abandon();
+    else if (plan.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     return (
       (backends.replica && this.#sendOnHeldConnection(plan, level, wait, backends.replica)) ??
       this.#chooseServerAndSend(plan, level, wait) ??
@@ -182,7 +182,7 @@ export class ReadDispatcher {
     const { lastMove, preferredReplicaId } = request.progress;
     const batchReplicaId =
       preferredReplicaId ??
-      this.#coalescedReader.followersReplicaId ??
+      this.#sharedReader.followersReplicaId ??
       (lane && context.lanes.getBatchServer(backends.user, lane));
     const nowMs = performance.now();
     const isLong = lane === null && snapshots.isLong(request);
@@ -271,7 +271,7 @@ export class ReadDispatcher {
     if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(plan, routeReason(reason));
     if (kind === 'hold') {
       // Followers would begin their own hold only after this one.
-      this.#coalescedReader.abandon();
+      this.#sharedReader.abandon();
       // The hold must not use up the wait for a fresh replica.
       request.progress.restartRead();
       return this.#waiter.blockOn(this.#waiter.waitForTopology(request, hasQuorum ? OUTAGE_RETRY_MS : undefined));

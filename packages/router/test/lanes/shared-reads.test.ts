@@ -1,21 +1,21 @@
 import { STRONG_CONSISTENCY } from '@understudy/core/routing';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import { afterEach, beforeEach, expect, test, vi } from 'vitest';
-import { type CoalescedRead, CoalescedReads } from '../../src/lanes/coalesced-reads.ts';
+import { type SharedRead, SharedReads } from '../../src/lanes/shared-reads.ts';
 import { appendMessage, createRequest } from '../../src/requests/client-request.ts';
 
-let reads: CoalescedReads;
+let reads: SharedReads;
 /** The reads that were told to run, in order. */
-let leaders: CoalescedRead[];
+let leaders: SharedRead[];
 
 beforeEach(() => {
   vi.useFakeTimers();
-  reads = new CoalescedReads();
+  reads = new SharedReads();
   leaders = [];
 });
 afterEach(() => void vi.useRealTimers());
 
-function createRead(settings = ''): CoalescedRead {
+function createRead(settings = ''): SharedRead {
   const chunk = frontend.encodeQuery('SELECT 1');
   const message = { type: FrontendMessageType.query, chunk, start: 0, end: chunk.length };
   return {

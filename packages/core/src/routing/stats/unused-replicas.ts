@@ -17,7 +17,7 @@ const INTENDED_REASONS: ReadonlySet<RouteReasonCode> = new Set<RouteReasonCode>(
   'asked-for-primary',
   'hint-primary',
   'function-denied',
-  'shared-read',
+  'primary-takes-reads',
   'transaction-reads-off',
 ]);
 

@@ -39,7 +39,10 @@ describe('the warning that replicas get almost no reads', () => {
     ['an idle cluster', {}],
     ['few reads', { 'in-transaction': 599 }],
     ['a workload of writes', { 'write-transaction': 100_000, 'in-transaction': 10 }],
-    ['reads sent to the primary on purpose', { 'asked-for-primary': 9000, 'hint-primary': 9000, 'shared-read': 9000 }],
+    [
+      'reads sent to the primary on purpose',
+      { 'asked-for-primary': 9000, 'hint-primary': 9000, 'primary-takes-reads': 9000 },
+    ],
     ['a tenth on replicas', { 'in-transaction': 900, 'fresh-replica': 100 }],
   ])('is not raised for %s', (_title, recent) => {
     expect(decideUnusedReplicasWarning(null, recent, 0)).toBeNull();

@@ -17,8 +17,8 @@ import {
 } from '../../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
-import { type CoalescedRead, CoalescedReads } from '../../../src/lanes/coalesced-reads.ts';
-import { CoalescedReader } from '../../../src/session/coalesced-read.ts';
+import { type SharedRead, SharedReads } from '../../../src/lanes/shared-reads.ts';
+import { SharedReader } from '../../../src/session/shared-read.ts';
 
 const CLIENT_COUNT = 8;
 const SLOW = '(SELECT count(*) FROM generate_series(1, 50000))';
@@ -120,7 +120,7 @@ test.each(['leader', 'follower'] as const)('a cancel fails only the read of its 
   const login = () => WireClient.login(proxy.port, 'postgres', CREDENTIALS.superuser);
   const readers = [await login()];
   const read = frontend.encodeQuery('SELECT id FROM gate');
-  const enter = vi.spyOn(CoalescedReads.prototype, 'enter');
+  const enter = vi.spyOn(SharedReads.prototype, 'enter');
   await until('the router knows the table', async () => {
     readers[0]!.send(read);
     await readers[0]!.untilReady();
@@ -157,8 +157,8 @@ test('a leader whose client has stopped reading does not hold up its followers',
   // The router's socket to the first leader with followers reports a full buffer.
   let slowPort: number | undefined;
   const fullSockets = new Set<Socket>();
-  const { lead } = CoalescedReader.prototype;
-  vi.spyOn(CoalescedReader.prototype, 'lead').mockImplementation(function (this: CoalescedReader, read) {
+  const { lead } = SharedReader.prototype;
+  vi.spyOn(SharedReader.prototype, 'lead').mockImplementation(function (this: SharedReader, read) {
     if (read.followers.length > 0) slowPort ??= Number(read.request.messages[0]!.statement!.clientName);
     lead.call(this, read);
   });
@@ -204,10 +204,10 @@ test("shared reads are fresh, and have their own client's role and settings", as
   expect((await runCrowd('sound', () => sharedReads() > before + 40)).anomalies.broken).toEqual([]);
 });
 
-/** Replaces `CoalescedReads.enter` with a faulty version, which can call the real one. */
-function injectFault(faulty: (read: CoalescedRead, enter: () => 'run' | 'wait') => 'run' | 'wait'): void {
-  const { enter } = CoalescedReads.prototype;
-  vi.spyOn(CoalescedReads.prototype, 'enter').mockImplementation(function (this: CoalescedReads, read) {
+/** Replaces `SharedReads.enter` with a faulty version, which can call the real one. */
+function injectFault(faulty: (read: SharedRead, enter: () => 'run' | 'wait') => 'run' | 'wait'): void {
+  const { enter } = SharedReads.prototype;
+  vi.spyOn(SharedReads.prototype, 'enter').mockImplementation(function (this: SharedReads, read) {
     return faulty(read, () => enter.call(this, read));
   });
 }
