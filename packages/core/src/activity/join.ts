@@ -20,6 +20,11 @@ export interface ActivityFacts {
 
 type Row = { -readonly [Field in keyof SessionActivity]: SessionActivity[Field] };
 
+/** What a backend waits for: another backend, whose key is `MEMBER/PID`, or something that only words can name. */
+type Blocker =
+  | { readonly kind: 'backend'; readonly key: string }
+  | { readonly kind: 'other'; readonly description: 'prepared transaction' | 'replay' };
+
 const NONE: readonly never[] = [];
 
 /** Returns the routers' clients, the direct connections, and each other backend that blocks one or stays busy. */
@@ -28,7 +33,7 @@ export function joinActivity({ workers, backends, hasAllRouters }: ActivityFacts
   const rows = workers.flatMap(worker => joinClients(worker, backends, rowsByBackend));
   const pooled = new Set(workers.flatMap(each => [...each.holdersBefore, ...each.holdersAfter].map(([key]) => key)));
   const blockers = new Map([...backends].map(([key, backend]) => [key, findBlockers(backend, backends)]));
-  const blocking = new Set([...blockers.values()].flat());
+  const blocking = new Set([...blockers.values()].flat().flatMap(each => (each.kind === 'backend' ? [each.key] : [])));
   for (const [key, backend] of backends) {
     if (rowsByBackend.has(key) || backend.kind === 'startup') continue;
     const isDirect = backend.kind === 'user' && !pooled.has(key);
@@ -92,33 +97,49 @@ function attach(row: Row, key: string, backend: ServerBackend | undefined): void
   if (backend.blocksReplay !== 'no') row.blocksReplay = backend.blocksReplay;
 }
 
-/** Returns the backends that this one waits for, or a description where the blocker is no backend. */
-function findBlockers(waiter: MemberBackend, backends: ActivityFacts['backends']): readonly string[] {
-  return waiter.blockerPids.flatMap(pid => {
-    if (pid === 0) return 'prepared transaction';
+function findBlockers(waiter: MemberBackend, backends: ActivityFacts['backends']): readonly Blocker[] {
+  return waiter.blockerPids.flatMap((pid): Blocker[] => {
+    if (pid === 0) return [{ kind: 'other', description: 'prepared transaction' }];
     const key = `${waiter.member}/${pid}`;
-    if (backends.get(key)?.kind !== 'startup') return key;
-    // The startup process takes a lock for a transaction on the primary (StandbyAcquireAccessExclusiveLock in
-    // standby.c), and releases it only when it has replayed that transaction's end.
-    const causes = [...backends].filter(([, { member, blocksReplay, lockedRelations }]) =>
-      member === waiter.member ? blocksReplay === 'yes' : lockedRelations.includes(waiter.awaitedRelation ?? ''),
-    );
-    return causes.length > 0 ? causes.map(([cause]) => cause) : 'replay';
+    if (backends.get(key)?.kind !== 'startup') return [{ kind: 'backend', key }];
+    const causes = findCausesOfReplayLock(waiter, backends);
+    if (causes.length === 0) return [{ kind: 'other', description: 'replay' }];
+    return causes.map(cause => ({ kind: 'backend', key: cause }));
   });
 }
 
-function linkBlockers(blockers: ReadonlyMap<string, readonly string[]>, rowsByBackend: ReadonlyMap<string, Row>): void {
-  const waiters = new Map<Row, Set<string>>();
-  for (const [key, keys] of blockers) {
-    const waiter = rowsByBackend.get(key);
-    const ids = new Set(waiter?.blockedBy);
-    for (const blockerKey of keys) {
-      const blocker = rowsByBackend.get(blockerKey);
-      if (blocker === waiter) continue;
-      ids.add(blocker?.id ?? blockerKey);
-      if (blocker) waiters.set(blocker, (waiters.get(blocker) ?? new Set<string>()).add(waiter?.id ?? key));
+/**
+ * Returns the keys of the backends that keep a replica's startup process from releasing the lock that `waiter` needs.
+ * That process takes a lock for a transaction on the primary (StandbyAcquireAccessExclusiveLock in standby.c), and
+ * releases it only when it has replayed that transaction's end.
+ */
+const findCausesOfReplayLock = (waiter: MemberBackend, backends: ActivityFacts['backends']): string[] =>
+  [...backends]
+    .filter(([, { member, blocksReplay, lockedRelations }]) =>
+      member === waiter.member ? blocksReplay === 'yes' : lockedRelations.includes(waiter.awaitedRelation ?? ''),
+    )
+    .map(([key]) => key);
+
+/** Fills in `blockedBy` and `blocks`. A backend without a row appears there under its key. */
+function linkBlockers(
+  blockersByWaiter: ReadonlyMap<string, readonly Blocker[]>,
+  rowsByBackend: ReadonlyMap<string, Row>,
+): void {
+  const waiterIds = new Map<Row, Set<string>>();
+  for (const [waiterKey, blockers] of blockersByWaiter) {
+    const waiter = rowsByBackend.get(waiterKey);
+    const blockedBy = new Set(waiter?.blockedBy);
+    for (const blocker of blockers) {
+      if (blocker.kind === 'other') {
+        blockedBy.add(blocker.description);
+        continue;
+      }
+      const row = rowsByBackend.get(blocker.key);
+      if (row === waiter) continue;
+      blockedBy.add(row?.id ?? blocker.key);
+      if (row) waiterIds.set(row, (waiterIds.get(row) ?? new Set<string>()).add(waiter?.id ?? waiterKey));
     }
-    if (waiter) waiter.blockedBy = [...ids];
+    if (waiter) waiter.blockedBy = [...blockedBy];
   }
-  for (const [blocker, ids] of waiters) blocker.blocks = [...ids];
+  for (const [row, ids] of waiterIds) row.blocks = [...ids];
 }

@@ -61,35 +61,58 @@ export class ReplicaTransactionDispatcher {
    */
   dispatchInTransaction(plan: RequestPlan, connection: BackendConnection): DispatchResult {
     const { request } = plan;
-    const { context, state, inFlight, snapshots } = this.#components;
+    const { state, inFlight, snapshots } = this.#components;
+    // The client has seen its transaction fail, but the server has not.
     if (state.status === 'E' && connection.status === 'T' && inFlight.size === 0)
       return this.#waiter.blockOn(forceTransactionIntoFailedState(connection));
     const protection = snapshots.prepare(request);
     if (protection !== null)
       return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
+
     if (!this.#takesNewSnapshot(plan) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(plan, connection, routeReason('read-only-transaction'));
+
+    // The replica is not known to be fresh enough. Whatever follows needs the earlier requests to have ended.
     if (inFlight.size > 0) return 'blocked';
     const speculativeRead = this.#sender.speculation.planOn(connection, request, this.#getLevel(request));
     if (speculativeRead !== null)
       return this.#sender.send(plan, connection, routeReason('read-only-transaction'), speculativeRead);
-    // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
-    // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
-    const { freshWaitMs } = context.options;
+    return this.#waitOrUsePrimary(plan, connection);
+  }
+
+  /** Waits for a replica that is behind. After the wait, the primary runs this read alone, or the whole transaction. */
+  #waitOrUsePrimary(plan: RequestPlan, connection: BackendConnection): DispatchResult {
+    const { request } = plan;
+    const { state } = this.#components;
     const reason = routeReason('replica-behind', connection.member);
-    // A primary that does not answer is no alternative. But a transaction with only setup can start on another replica.
-    const { outage } = context.positions.view;
-    const mustStay = outage !== null && !(outage.avoidsPrimary && state.transaction?.hasOnlySetup);
-    const waitMs = mustStay ? this.#maxWaitMs : freshWaitMs;
     if (this.#canReadBesideTransaction(request))
-      return this.#waitForWalReplay(request, connection, waitMs) ?? this.#primary.dispatch(plan, reason);
+      return (
+        this.#waitForWalReplay(request, connection, this.#waitBeforePrimaryMs) ?? this.#primary.dispatch(plan, reason)
+      );
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
-    const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(waitMs, OPEN_CURSOR_WAIT_MS) : waitMs;
-    const usedTime = state.transaction?.recordedRequests.some(
-      each => describeRequest(each.request).mayUseTransactionTime,
+    return (
+      this.#waitForWalReplay(request, connection, this.#waitBeforeMoveMs) ??
+      this.moveToPrimary(request, connection, reason)
     );
-    const timeoutMs = state.transaction?.replayDisabledReason === null && !usedTime ? moveAfterMs : this.#maxWaitMs;
-    return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
+  }
+
+  /** How long a statement waits for its replica before it uses the primary: briefly, if the primary answers. */
+  get #waitBeforePrimaryMs(): number {
+    const { context, state } = this.#components;
+    const { outage } = context.positions.view;
+    if (outage === null) return context.options.freshWaitMs;
+    const canStartOnAnotherReplica = outage.avoidsPrimary && state.transaction?.hasOnlySetup;
+    return canStartOnAnotherReplica ? context.options.freshWaitMs : this.#maxWaitMs;
+  }
+
+  /** How long the transaction waits for its replica before it moves: the likelier a move is to fail it, the longer. */
+  get #waitBeforeMoveMs(): number {
+    const { transaction } = this.#components.state;
+    const canRunAgain =
+      transaction?.replayDisabledReason === null &&
+      !transaction.recordedRequests.some(({ request }) => describeRequest(request).mayUseTransactionTime);
+    if (!canRunAgain) return this.#maxWaitMs;
+    return Math.max(this.#waitBeforePrimaryMs, transaction.hasOpenReads ? OPEN_CURSOR_WAIT_MS : 0);
   }
 
   /**

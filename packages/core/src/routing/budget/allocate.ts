@@ -89,24 +89,37 @@ export function allocateConnection<Connection, Demand extends ConnectionDemand<C
 const isWithinReadShare = ({ isFallbackRead, pool, reservedSlots }: ConnectionDemand<never>): boolean =>
   !isFallbackRead || pool.limits.every(limit => hasRoomForRead(limit, getExtraSlots(limit, reservedSlots)));
 
-/**
- * Returns true if `demand` would take the last room under a limit that `oldest` needs too. If different pools fill the
- * limits of a role and of a database, the two might otherwise never have room at the same moment. That is no danger for
- * a pool that has a connection, nor for the server's limit, under which every closed connection makes room.
- */
+/** Returns true if `demand` must wait, because it would take the last room that the starving `oldest` needs too. */
 function mustLeaveRoom(
   demand: ConnectionDemand<never>,
   oldest: ConnectionDemand<never>,
   idle: readonly IdleConnection<unknown>[],
 ): boolean {
-  if (demand === oldest || oldest.unservedMs < STARVING_AFTER_MS || !oldest.mayOpen) return false;
-  const shared = demand.pool.limits.filter(limit => oldest.pool.limits.includes(limit));
-  const isLastRead = (limit: ConnectionLimit): boolean =>
-    !hasRoomForRead(limit, getExtraSlots(limit, demand.reservedSlots) - 1);
-  if (oldest.isFallbackRead && demand.isFallbackRead && shared.some(isLastRead)) return true;
-  const isLastConnection = (limit: ConnectionLimit): boolean =>
-    limit.used - idle.filter(({ pool }) => pool.limits.includes(limit)).length >= limit.max - 1;
-  return getSize(oldest.pool) === 0 && isWithinReadShare(oldest) && shared.slice(0, -1).some(isLastConnection);
+  const isStarving = oldest.unservedMs >= STARVING_AFTER_MS && oldest.mayOpen;
+  if (demand === oldest || !isStarving) return false;
+  const commonLimits = demand.pool.limits.filter(limit => oldest.pool.limits.includes(limit));
+
+  // Fallback reads compete for their share of each limit.
+  const areBothReads = oldest.isFallbackRead && demand.isFallbackRead;
+  if (areBothReads && commonLimits.some(limit => isLastRead(limit, demand.reservedSlots))) return true;
+
+  // A pool's first connection needs room under the limits of its role and of its database at the same moment. If
+  // different pools keep these two full, that moment might never come. A pool that has a connection can reuse it.
+  const needsFirstConnection = getSize(oldest.pool) === 0 && isWithinReadShare(oldest);
+  if (!needsFirstConnection) return false;
+  // The server's limit needs no such care, because every closed connection makes room under it.
+  const serverLimit = oldest.pool.limits.at(-1);
+  return commonLimits.some(limit => limit !== serverLimit && isLastConnection(limit, idle));
+}
+
+/** Returns true if the limit has room for at most one more fallback read. */
+const isLastRead = (limit: ConnectionLimit, reservedSlots: number): boolean =>
+  !hasRoomForRead(limit, getExtraSlots(limit, reservedSlots) - 1);
+
+/** Returns true if the limit has room for at most one more busy connection. An idle one could be closed. */
+function isLastConnection(limit: ConnectionLimit, idle: readonly IdleConnection<unknown>[]): boolean {
+  const busyCount = limit.used - idle.filter(({ pool }) => pool.limits.includes(limit)).length;
+  return busyCount >= limit.max - 1;
 }
 
 /** Returns the first candidates whose closing makes room under all limits, or null if that is impossible. */
