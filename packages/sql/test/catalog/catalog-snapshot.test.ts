@@ -2,7 +2,7 @@ import { beforeAll, describe, expect, it } from 'vitest';
 import { analyzeFunctionSource } from '../../src/catalog/function-source.ts';
 import { describeClassificationReason, SqlClassifier, type SqlParser } from '../../src/index.ts';
 import { loadParser } from '../parser.ts';
-import { type SampleCatalog, snapshotOf } from './sample-catalog.ts';
+import { ANY, call, read, type SampleCatalog, snapshotOf, typeOf, write } from './sample-catalog.ts';
 
 let parser: SqlParser;
 beforeAll(async () => {
@@ -14,57 +14,65 @@ const plpgsql = (source: string) => analyzeFunctionSource(source, 'plpgsql');
 /** The catalog of a sample shop database, with tables, views and functions. */
 const SHOP: SampleCatalog = {
   relations: [
-    [10, 'shop', 'ticket', ''],
-    [11, 'shop', 'tenant_item', ''],
-    [12, 'shop', 'item', ''],
-    [13, 'shop', 'parted', ''],
-    [14, 'shop', 'elsewhere', 'foreign'],
-    [15, 'shop', 'counted', ''],
-    [16, 'shop', 'item_id_seq', 'sequence'],
-    [17, 'shop', 'deep', ''],
-    [18, 'shop', 'locks', ''],
-    [19, 'pg_catalog', 'pg_locks', ''],
-    [20, 'shop', 'shelf', ''],
-    [40, 'shop', 'log', ''],
-    [41, 'shop', 'cache', 'unlogged'],
-    [42, 'other', 'cache', ''],
-    [43, 'pg_catalog', 'pg_class', ''],
+    { id: 10, name: 'ticket' },
+    { id: 11, name: 'tenant_item' },
+    { id: 12, name: 'item' },
+    { id: 13, name: 'parted' },
+    { id: 14, name: 'elsewhere', kind: 'foreign' },
+    { id: 15, name: 'counted' },
+    { id: 16, name: 'item_id_seq', kind: 'sequence' },
+    { id: 17, name: 'deep' },
+    { id: 18, name: 'locks' },
+    { id: 19, schema: 'pg_catalog', name: 'pg_locks' },
+    { id: 20, name: 'shelf' },
+    { id: 40, name: 'log' },
+    { id: 41, name: 'cache', kind: 'unlogged' },
+    { id: 42, schema: 'other', name: 'cache' },
+    { id: 43, schema: 'pg_catalog', name: 'pg_class' },
   ],
   functions: [
-    [1, 'shop', 'note', 'source', '1', false, 'sql', false],
-    [2, 'shop', 'price', 'source', '1', true, 'plpgsql', false],
-    [3, 'shop', 'tenant', 'source', '1', false, 'plpgsql', false],
-    [4, 'shop', 'who', 'source', '1', false, 'plpgsql', false],
-    [5, 'shop', 'in_python', 'opaque', '1', false, 'plpython3u', false],
-    [6, 'shop', 'round_trip', 'source', '1', false, 'plpgsql', false],
-    [7, 'shop', 'of_extension', 'trusted', '1', false, 'c', false],
-    [8, 'shop', 'reprice', 'source', '1', true, 'plpgsql', false],
-    [9, 'shop', 'checked', 'source', '1', false, 'sql', false],
+    { id: 1, name: 'note', source: "insert into shop.log values ('x') returning 1" },
+    {
+      id: 2,
+      name: 'price',
+      language: 'plpgsql',
+      isCallableAsField: true,
+      source: 'begin return (select max(p) from shop.item i where i.id = $1.id); end',
+    },
+    {
+      id: 3,
+      name: 'tenant',
+      language: 'plpgsql',
+      source: "begin perform set_config('shop.tenant', (select 1), false); return 1; end",
+    },
+    { id: 4, name: 'who', language: 'plpgsql', source: "begin return current_setting('shop.tenant', true); end" },
+    { id: 5, name: 'in_python', kind: 'opaque', language: 'plpython3u' },
+    { id: 6, name: 'round_trip', language: 'plpgsql', source: 'begin return shop.round_trip(1) + shop.who(); end' },
+    { id: 7, name: 'of_extension', kind: 'trusted', language: 'c' },
+    {
+      id: 8,
+      name: 'reprice',
+      language: 'plpgsql',
+      isCallableAsField: true,
+      source: 'begin update shop.item set p = p * 2; return 1; end',
+    },
+    { id: 9, name: 'checked', source: 'select shop.note($1) is not null' },
   ],
-  operators: [[1, 'shop', '@@@']],
-  types: [[70, 'shop', 'code']],
+  operators: [{ id: 1, name: '@@@' }],
+  types: [{ id: 70, name: 'code' }],
   dependencies: [
-    ['r10', 'f1'],
-    ['r11', 'f3'],
-    ['w12', 'f3'],
-    ['r13', 'r14'],
-    ['r15', 'r16'],
-    ['r17', 'r10'],
-    ['r18', 'r19'],
-    ['r20', 'r12'],
-    ['r20', 'f7'],
-    ['t70', 'f9'],
+    [read(10), call(1)],
+    [read(11), call(3)],
+    [write(12), call(3)],
+    [read(13), read(14)],
+    [read(15), read(16)],
+    [read(17), read(10)],
+    [read(18), read(19)],
+    [read(20), read(12)],
+    [read(20), call(7)],
+    [typeOf(70), call(9)],
   ],
-  builtinCalls: [['w20', 'pg_advisory_lock']],
-  sourceFacts: new Map([
-    [1, analyzeFunctionSource("insert into shop.log values ('x') returning 1", 'sql')],
-    [2, plpgsql('begin return (select max(p) from shop.item i where i.id = $1.id); end')],
-    [3, plpgsql("begin perform set_config('shop.tenant', (select 1), false); return 1; end")],
-    [4, plpgsql("begin return current_setting('shop.tenant', true); end")],
-    [6, plpgsql('begin return shop.round_trip(1) + shop.who(); end')],
-    [8, plpgsql('begin update shop.item set p = p * 2; return 1; end')],
-    [9, analyzeFunctionSource('select shop.note($1) is not null', 'sql')],
-  ]),
+  builtinCalls: [[write(20), 'pg_advisory_lock']],
 };
 
 describe('the transitive effects of a statement', () => {
@@ -155,19 +163,14 @@ describe('the transitive effects of a statement', () => {
   ])('the result of %s depends on the time: %s', (sql, dependsOnTime) => {
     const facts = snapshotOf({
       ...SHOP,
-      relations: [...SHOP.relations, [21, 'shop', 'offer', ''], [22, 'shop', 'best_offer', '']],
+      relations: [...SHOP.relations, { id: 21, name: 'offer' }, { id: 22, name: 'best_offer' }],
       functions: [
         ...SHOP.functions,
-        [10, 'shop', 'is_due', 'source', '1', false, 'sql', false],
-        [11, 'shop', 'started', 'source', '1', false, 'sql', false],
+        { id: 10, name: 'is_due', source: 'select made < current_timestamp from shop.item where id = $1' },
+        { id: 11, name: 'started', source: "select 'now'::timestamptz" },
       ],
-      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
-      builtinCalls: [['r21', 'the time']],
-      sourceFacts: new Map([
-        ...SHOP.sourceFacts,
-        [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')],
-        [11, analyzeFunctionSource("select 'now'::timestamptz", 'sql')],
-      ]),
+      dependencies: [...SHOP.dependencies, [read(22), read(21)]],
+      builtinCalls: [[read(21), 'the time']],
     });
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(dependsOnTime);
   });
@@ -189,34 +192,29 @@ describe('the transitive effects of a statement', () => {
       ...SHOP,
       relations: [
         ...SHOP.relations,
-        [21, 'shop', 'offer', ''],
-        [22, 'shop', 'best_offer', ''],
-        [23, 'shop', 'plain', ''],
+        { id: 21, name: 'offer' },
+        { id: 22, name: 'best_offer' },
+        { id: 23, name: 'plain' },
       ],
       functions: [
         ...SHOP.functions,
-        [10, 'shop', 'dice', 'source', '1', false, 'sql', false],
-        [11, 'shop', 'double', 'source', '1', false, 'sql', false],
+        { id: 10, name: 'dice', source: 'select ceil(random() * 6)' },
+        { id: 11, name: 'double', source: 'select 2 * $1' },
       ],
-      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
-      builtinCalls: [['r21', 'an unrepeatable result']],
-      sourceFacts: new Map([
-        ...SHOP.sourceFacts,
-        [10, analyzeFunctionSource('select ceil(random() * 6)', 'sql')],
-        [11, analyzeFunctionSource('select 2 * $1', 'sql')],
-      ]),
+      dependencies: [...SHOP.dependencies, [read(22), read(21)]],
+      builtinCalls: [[read(21), 'an unrepeatable result']],
     });
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.isShareable).toBe(isShareable);
   });
 
   it.each([
-    ['insert into log values (1)', 'w40', true],
-    ['with d as (delete from log returning 1) select 1', 'w40', true],
-    ['update ticket set a = 1', 'w40', true],
-    ['insert into item select * from log', 'w20', false],
-    ['insert into item values (1)', '*', true],
+    ['insert into log values (1)', write(40), true],
+    ['with d as (delete from log returning 1) select 1', write(40), true],
+    ['update ticket set a = 1', write(40), true],
+    ['insert into item select * from log', write(20), false],
+    ['insert into item values (1)', ANY, true],
   ])('%s, with a rule on %s, may be rewritten: %s', (sql, id, expected) => {
-    const facts = snapshotOf({ ...SHOP, dependencies: [['w10', 'w40']], rewrittenWrites: [id] });
+    const facts = snapshotOf({ ...SHOP, dependencies: [[write(10), write(40)]], rewrittenWrites: [id] });
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.mayBeRewritten).toBe(expected);
   });
 
@@ -227,7 +225,7 @@ describe('the transitive effects of a statement', () => {
   it('treats variables that outlive the call as a permanent side effect', () => {
     const functions = [
       ...SHOP.functions,
-      [30, 'shop', 'remember', 'session-variables', '1', false, 'plperl', false] as const,
+      { id: 30, name: 'remember', kind: 'session-variables', language: 'plperl' } as const,
     ];
     const facts = snapshotOf({ ...SHOP, functions });
     expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe(
@@ -243,13 +241,13 @@ describe('the transitive effects of a statement', () => {
     ['select lower($1)', true, false],
     ["select $1 >= 'today'::date", false, true],
   ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
-    const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
-    const catalog = { ...SHOP, functions, sourceFacts: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
+    const functions = [{ id: 30, name: 'f', isImmutable, source }];
+    const catalog = { ...SHOP, functions };
     expect(snapshotOf(catalog).hasSessionDependentPlans).toBe(keepsPast);
   });
 
   it('applies implicit casts to every statement', () => {
-    const facts = snapshotOf({ ...SHOP, dependencies: [['*', 'f1']] });
+    const facts = snapshotOf({ ...SHOP, dependencies: [[ANY, call(1)]] });
     const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').parsed;
     expect(describeClassificationReason(reason)).toBe(
       'may use a cast that leads to something only the primary can do: shop.note() → INSERT',
@@ -349,9 +347,10 @@ describe('dynamic SQL', () => {
 
 describe('code that sets a role for its transaction', () => {
   it('does not make the plans of the whole database session-dependent', () => {
-    const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
-    const sourceFacts = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
-    expect(snapshotOf({ ...SHOP, functions, sourceFacts })).toMatchObject({
+    const functions = [
+      { id: 30, name: 'f', language: 'plpgsql', source: "begin perform set_config('role', $1, true); end" },
+    ];
+    expect(snapshotOf({ ...SHOP, functions })).toMatchObject({
       hasSessionDependentPlans: false,
       mayCacheUnshareablePlans: true,
     });

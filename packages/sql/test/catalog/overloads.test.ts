@@ -1,8 +1,18 @@
 import { beforeAll, expect, it } from 'vitest';
-import { analyzeFunctionSource } from '../../src/catalog/function-source.ts';
 import { type ParsedQuery, SqlClassifier, type SqlParser } from '../../src/index.ts';
 import { loadParser } from '../parser.ts';
-import { ARRAY_OID_OFFSET, type SampleCatalog, snapshotOf } from './sample-catalog.ts';
+import {
+  ANY,
+  ARRAY_OID_OFFSET,
+  call,
+  read,
+  type SampleCatalog,
+  type SampleFunction,
+  type SampleSignature,
+  snapshotOf,
+  typeOf,
+  write,
+} from './sample-catalog.ts';
 
 let parser: SqlParser;
 beforeAll(async () => {
@@ -10,75 +20,78 @@ beforeAll(async () => {
 });
 
 const [MOOD, MOOD_DOMAIN, WHIM, SHAPE, PLAIN] = [70, 71, 72, 73, 74];
-const harmless = (id: number, name: string) => [id, 'shop', name, 'trusted', '1', false, 'c', true] as const;
-const volatile = (id: number, name: string) => [id, 'shop', name, 'volatile', '1', false, 'c', false] as const;
+const harmless = (id: number, name: string, signature: SampleSignature): SampleFunction => ({
+  id,
+  name,
+  kind: 'trusted',
+  language: 'c',
+  isImmutable: true,
+  signature,
+});
+const volatile = (id: number, name: string, signature: SampleSignature): SampleFunction => ({
+  id,
+  name,
+  kind: 'volatile',
+  language: 'c',
+  signature,
+});
+
+// The types in signatures. A composite type has the ID of its relation.
+const builtIn = null;
+const mood = typeOf(MOOD);
+const pair = read(12);
 
 /** The volatile overloads take the enum `mood`, the composite type `pair`, the type `shape`, or more arguments. */
 const CATALOG: SampleCatalog = {
   relations: [
-    [10, 'shop', 'item', ''],
-    [11, 'shop', 'moods', ''],
-    [12, 'shop', 'pair', 'composite'],
-    [13, 'shop', 'pairs', ''],
-    [14, 'shop', 'whims', ''],
-    [15, 'shop', 'checked_moods', ''],
-    [16, 'shop', 'guesses', ''],
+    { id: 10, name: 'item' },
+    { id: 11, name: 'moods' },
+    { id: 12, name: 'pair', kind: 'composite' },
+    { id: 13, name: 'pairs' },
+    { id: 14, name: 'whims' },
+    { id: 15, name: 'checked_moods' },
+    { id: 16, name: 'guesses' },
   ],
   functions: [
-    harmless(1, 'size'),
-    volatile(2, 'size'),
-    volatile(3, 'size'),
-    volatile(4, 'same_mood'),
-    harmless(5, 'best_mood'),
-    harmless(6, 'pad'),
-    volatile(7, 'pad'),
-    volatile(8, 'lower'),
-    volatile(9, 'only_mood'),
-    harmless(20, 'draw'),
-    volatile(21, 'draw'),
-    volatile(22, 'add_moods'),
-    [23, 'shop', 'guess', 'stateful', '1', false, 'c', false],
-    [24, 'shop', 'guess_twice', 'source', '1', false, 'sql', false],
+    harmless(1, 'size', { parameters: [builtIn] }),
+    volatile(2, 'size', { parameters: [mood] }),
+    volatile(3, 'size', { parameters: [pair] }),
+    volatile(4, 'same_mood', { parameters: [mood, mood] }),
+    harmless(5, 'best_mood', { parameters: [], results: [mood] }),
+    harmless(6, 'pad', { parameters: [builtIn] }),
+    volatile(7, 'pad', { parameters: [builtIn, builtIn, builtIn], optionalCount: 1 }),
+    volatile(8, 'lower', { parameters: [mood] }),
+    volatile(9, 'only_mood', { parameters: [mood] }),
+    harmless(20, 'draw', { parameters: [builtIn] }),
+    volatile(21, 'draw', { parameters: [typeOf(SHAPE)] }),
+    volatile(22, 'add_moods', { parameters: [mood, mood], results: [mood] }),
+    { id: 23, name: 'guess', kind: 'stateful', language: 'c' },
+    { id: 24, name: 'guess_twice', source: 'select guess(), guess()' },
   ],
-  signatures: {
-    1: [1, 1, [null], []],
-    2: [1, 1, [`t${MOOD}`], []],
-    3: [1, 1, ['r12'], []],
-    4: [2, 2, [`t${MOOD}`, `t${MOOD}`], []],
-    5: [0, 0, [], [`t${MOOD}`]],
-    6: [1, 1, [null], []],
-    7: [2, 3, [null, null, null], []],
-    8: [1, 1, [`t${MOOD}`], []],
-    9: [1, 1, [`t${MOOD}`], []],
-    20: [1, 1, [null], []],
-    21: [1, 1, [`t${SHAPE}`], []],
-    22: [2, 2, [`t${MOOD}`, `t${MOOD}`], [`t${MOOD}`]],
-  },
   operators: [
-    [4, 'shop', '='],
-    [22, 'shop', '+'],
+    { id: 4, name: '=' },
+    { id: 22, name: '+' },
   ],
   types: [
-    [MOOD, 'shop', 'mood'],
-    [MOOD_DOMAIN, 'shop', 'good_mood'],
-    [WHIM, 'shop', 'whim'],
-    [SHAPE, 'shop', 'shape'],
-    [PLAIN, 'shop', 'plain'],
+    { id: MOOD, name: 'mood' },
+    { id: MOOD_DOMAIN, name: 'good_mood' },
+    { id: WHIM, name: 'whim' },
+    { id: SHAPE, name: 'shape' },
+    { id: PLAIN, name: 'plain' },
   ],
   implicitCasts: [
-    [`t${WHIM}`, `t${MOOD}`],
-    ['*', `t${SHAPE}`],
+    [typeOf(WHIM), mood],
+    [ANY, typeOf(SHAPE)],
   ],
   dependencies: [
-    ['r11', `t${MOOD}`],
-    ['r13', 'r12'],
-    ['r14', `t${WHIM}`],
-    ['r15', `t${MOOD_DOMAIN}`],
-    [`t${MOOD_DOMAIN}`, `t${MOOD}`],
-    ['w16', 'f23'],
+    [read(11), mood],
+    [read(13), pair],
+    [read(14), typeOf(WHIM)],
+    [read(15), typeOf(MOOD_DOMAIN)],
+    [typeOf(MOOD_DOMAIN), mood],
+    [write(16), call(23)],
   ],
   builtinCalls: [],
-  sourceFacts: new Map([[24, analyzeFunctionSource('select guess(), guess()', 'sql')]]),
 };
 
 const classify = (sql: string): ParsedQuery =>
@@ -171,12 +184,11 @@ it.each([
   ['select size(argument)', 'mood', 'primary'],
   ['select size(argument)', 'anyelement', 'primary'],
 ])('a function with the source %s and the parameter %s runs on the %s', (source, parameter, destination) => {
+  const signature = { parameters: [builtIn], optionalCount: 1, isGeneric: parameter === 'anyelement' };
   const facts = snapshotOf({
     ...CATALOG,
-    functions: [...CATALOG.functions, [30, 'shop', 'f', 'source', '1', false, 'plpgsql', false]],
-    signatures: { ...CATALOG.signatures, 30: [0, 1, [null], [], parameter === 'anyelement'] },
-    dependencies: [...CATALOG.dependencies, ...(parameter === 'mood' ? [['f30', `t${MOOD}`] as const] : [])],
-    sourceFacts: new Map([[30, analyzeFunctionSource(source, 'plpgsql')]]),
+    functions: [...CATALOG.functions, { id: 30, name: 'f', language: 'plpgsql', source, signature }],
+    dependencies: [...CATALOG.dependencies, ...(parameter === 'mood' ? [[call(30), mood] as const] : [])],
   });
   expect(new SqlClassifier({ parser, facts }).classifyText('select f()').parsed.destination).toBe(destination);
 });

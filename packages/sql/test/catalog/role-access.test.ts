@@ -1,40 +1,51 @@
 import { beforeAll, describe, expect, it } from 'vitest';
-import { analyzeFunctionSource } from '../../src/catalog/function-source.ts';
 import { RoleAccess } from '../../src/catalog/role-access.ts';
 import { SqlClassifier, type SqlParser } from '../../src/index.ts';
 import { loadParser } from '../parser.ts';
-import { ACCESS, APP, GUEST, type SampleCatalog, snapshotOf } from './sample-catalog.ts';
+import {
+  ACCESS,
+  ANY,
+  APP,
+  call,
+  cascade,
+  GUEST,
+  read,
+  type SampleCatalog,
+  snapshotOf,
+  typeOf,
+  write,
+} from './sample-catalog.ts';
 
 let parser: SqlParser;
 beforeAll(async () => {
   parser = await loadParser();
 });
 
-const sqlSource = (source: string) => analyzeFunctionSource(source, 'sql');
-
 /** `schema` has objects that change unknown settings, under names that the schema `shop` or PostgreSQL also has. */
 const withNamesakesIn = (schema: string): SampleCatalog => ({
   relations: [
-    [10, 'shop', 'item', ''],
-    [11, schema, 'item', ''],
+    { id: 10, name: 'item' },
+    { id: 11, schema, name: 'item' },
   ],
   functions: [
-    [1, schema, 'count', 'source', '1', true, 'sql', true],
-    [2, 'shop', 'total', 'source', '1', false, 'sql', false],
-    [3, 'shop', 'total_as_app', 'source', '1', false, 'sql', false, APP],
+    {
+      id: 1,
+      schema,
+      name: 'count',
+      isCallableAsField: true,
+      isImmutable: true,
+      source: 'select set_config($1, current_setting($2), false)',
+    },
+    { id: 2, name: 'total', source: 'select count(*) from item' },
+    { id: 3, name: 'total_as_app', definer: APP, source: 'select count(*) from item' },
   ],
-  operators: [[1, schema, '+']],
-  types: [[20, schema, 'text']],
+  operators: [{ id: 1, schema, name: '+' }],
+  types: [{ id: 20, schema, name: 'text' }],
   dependencies: [
-    ['r11', 'f1'],
-    ['t20', 'f1'],
+    [read(11), call(1)],
+    [typeOf(20), call(1)],
   ],
   builtinCalls: [],
-  sourceFacts: new Map([
-    [1, sqlSource('select set_config($1, current_setting($2), false)')],
-    [2, sqlSource('select count(*) from item')],
-    [3, sqlSource('select count(*) from item')],
-  ]),
 });
 
 const sideEffectsOf = (catalog: SampleCatalog, role: string, sql: string): string =>
@@ -74,21 +85,26 @@ describe('an object in a schema that the role cannot use', () => {
   const catalog = withNamesakesIn('private');
 
   it.each<[string, string, Partial<SampleCatalog>]>([
-    ['a policy', 'select * from shop.item', { dependencies: [['r10', 'f1']] }],
-    ['a trigger', 'delete from shop.item', { dependencies: [['w10', 'f1']] }],
-    ['an implicit cast', 'select 1', { dependencies: [['*', 'f1']] }],
+    ['a policy', 'select * from shop.item', { dependencies: [[read(10), call(1)]] }],
+    ['a trigger', 'delete from shop.item', { dependencies: [[write(10), call(1)]] }],
+    ['an implicit cast', 'select 1', { dependencies: [[ANY, call(1)]] }],
     [
       'a SECURITY DEFINER function',
       'select total()',
-      { functions: [catalog.functions[0]!, [2, 'shop', 'total', 'source', '1', false, 'sql', false, GUEST]] },
+      {
+        functions: [
+          catalog.functions[0]!,
+          { id: 2, name: 'total', definer: GUEST, source: 'select count(*) from item' },
+        ],
+      },
     ],
     [
       'a trigger that the action of a foreign key fires',
       'delete from shop.item',
       {
         dependencies: [
-          ['w10', 'c11'],
-          ['w11', 'f2'],
+          [write(10), cascade(11)],
+          [write(11), call(2)],
         ],
       },
     ],
@@ -108,7 +124,9 @@ describe('an object in a schema that the role cannot use', () => {
 it('a temporary function counts for the statement that names it, and for a table that uses it', () => {
   const catalog = withNamesakesIn('pg_temp_3');
   expect(sideEffectsOf(catalog, 'app', 'select pg_temp.count(1, 2)')).toBe('unknown');
-  expect(sideEffectsOf({ ...catalog, dependencies: [['w10', 'f1']] }, 'app', 'delete from item')).toBe('unknown');
+  expect(sideEffectsOf({ ...catalog, dependencies: [[write(10), call(1)]] }, 'app', 'delete from item')).toBe(
+    'unknown',
+  );
 });
 
 it.each([
@@ -132,7 +150,7 @@ describe('in a database with too many functions to follow dynamic SQL', () => {
       ...catalog.functions,
       ...Array.from(
         { length: 10_000 },
-        (_, i) => [100 + i, 'shop', `f${i}`, 'trusted', '1', false, 'c', true] as const,
+        (_, i) => ({ id: 100 + i, name: `f${i}`, kind: 'trusted', language: 'c', isImmutable: true }) as const,
       ),
     ],
   });
@@ -141,7 +159,7 @@ describe('in a database with too many functions to follow dynamic SQL', () => {
   it.each([
     ['private', [], 'unknown'],
     ['pg_temp_3', [], 'nothing'],
-    ['pg_temp_3', [['w10', 'f1']], 'unknown'],
+    ['pg_temp_3', [[write(10), call(1)]], 'unknown'],
   ] as const)('code in %s with the dependencies %j counts as %s', (schema, dependencies, expected) => {
     const catalog = enlarge({ ...withNamesakesIn(schema), dependencies });
     expect([dynamicSql, 'truncate item cascade'].map(sql => sideEffectsOf(catalog, 'app', sql))).toEqual([
