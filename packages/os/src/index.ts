@@ -51,6 +51,7 @@ export { ProgressTimer, waitWhileProgressing } from './progress.ts';
 export { findControllingAccount } from './root/account-paths.ts';
 export { confineRootFileAccess, exceedsPostgresRights, isAccessedAsRoot } from './root/confine.ts';
 export { runConfiguredShellCommand } from './shell-command.ts';
+export { withTemporaryDirectory } from './temporary-directory.ts';
 export {
   monotonicMs,
   pollUntil,

@@ -5,14 +5,13 @@ import { join } from 'node:path';
 import { formatLsn, getInternalSessionSettings } from '@understudy/core/cluster';
 import { timelineHistoryFileName, toHex8 } from '@understudy/core/wal';
 import {
-  chownToAccount,
   postgresEnvironment,
   readIfExists,
   runCommand,
   spawnOptionsForAccount,
+  withTemporaryDirectory,
   writeFileAtomically,
 } from '@understudy/os';
-import { mkdtemp, rm } from '@understudy/os/fs';
 import { type Endpoint } from '../client/connection.ts';
 import { formatSessionOptions } from '../client/conninfo.ts';
 import { copyMemberConfiguration } from '../config/member-configuration.ts';
@@ -123,9 +122,7 @@ export async function withPrivateSocket<T>(
   use: (socketDirectory: string, serverOptions: readonly string[]) => Promise<T>,
 ): Promise<T> {
   // A socket's path is limited to about 100 bytes. Only the account can enter this directory, so `trust` is safe.
-  const socketDirectory = await mkdtemp('/tmp/understudy-upgrade-');
-  try {
-    await chownToAccount(account, socketDirectory);
+  return await withTemporaryDirectory(account, '/tmp/understudy-upgrade-', async socketDirectory => {
     const hbaFile = join(socketDirectory, 'hba.conf');
     await writeFileAtomically(account, hbaFile, 'local all all trust\n');
     const serverOptions = [
@@ -135,9 +132,7 @@ export async function withPrivateSocket<T>(
       'log_destination=stderr',
     ].flatMap(setting => ['-c', setting]);
     return await use(socketDirectory, serverOptions);
-  } finally {
-    await rm(socketDirectory, { recursive: true, force: true });
-  }
+  });
 }
 
 /**

@@ -4,15 +4,15 @@
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
-  chownToAccount,
   exists,
   makePrivateDirectory,
   sleep,
   syncDirectory,
   syncTree,
+  withTemporaryDirectory,
   writeFileAtomically,
 } from '@understudy/os';
-import { mkdtemp, rename, rm } from '@understudy/os/fs';
+import { rename, rm } from '@understudy/os/fs';
 import { type Endpoint, queryOnce } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';
 import { computeRecoverySettings, computeStartupArgs } from '../config/recovery-settings.ts';
@@ -258,10 +258,8 @@ async function withHotStandby(
   const [user] = await queryColumn(source, 'SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY oid');
   if (user === undefined) return;
   // The member's directory may have too long a path for a socket.
-  const host = await mkdtemp('/tmp/understudy-');
-  try {
+  await withTemporaryDirectory(account, '/tmp/understudy-', async host => {
     await writeFileAtomically(account, join(host, 'hba'), 'local all all trust\n');
-    await chownToAccount(account, host);
     await writeIsolatedServerSettings(copy, paths.dataDirectory);
     const args = ['listen_addresses=', `unix_socket_directories=${host}`, `hba_file=${host}/hba`, 'fsync=off'].flatMap(
       setting => ['-c', setting],
@@ -287,9 +285,7 @@ async function withHotStandby(
     } finally {
       await shutDownPostmaster(postmaster);
     }
-  } finally {
-    await rm(host, { recursive: true, force: true });
-  }
+  });
 }
 
 /** Completes the recovery, creates this cluster's roles, and copies unlogged data. */

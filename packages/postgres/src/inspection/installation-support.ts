@@ -11,8 +11,8 @@ import {
   type ServerContents,
   type UsedCollation,
 } from '@understudy/core/import';
-import { chownToAccount, runCommand } from '@understudy/os';
-import { existsSync, mkdtemp, rm } from '@understudy/os/fs';
+import { runCommand, withTemporaryDirectory } from '@understudy/os';
+import { existsSync } from '@understudy/os/fs';
 import pg from 'pg';
 import { listLibraryFiles } from '../config/libraries.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -172,9 +172,7 @@ async function askTemporaryCluster(
   settings: PostgresSettings,
   groups: readonly (readonly Question[])[],
 ): Promise<readonly (readonly Answer[])[]> {
-  const directory = await mkdtemp(join(tmpdir(), 'understudy-probe-'));
-  try {
-    await chownToAccount(account, directory);
+  return await withTemporaryDirectory(account, join(tmpdir(), 'understudy-probe-'), async directory => {
     const args = ['-D', directory, '-U', 'postgres', '--locale=C', '--encoding=UTF8', '--wal-segsize=1', '--no-sync'];
     const { exitCode, stderr } = await runCommand(account, provider.initdb, args, { timeoutMs: INITDB_TIMEOUT_MS });
     if (exitCode !== 0) throw new PostgresError('initdb-failed', `initdb failed in ${directory}`, { detail: stderr });
@@ -195,7 +193,5 @@ async function askTemporaryCluster(
     if (values.length !== groups.length)
       throw new PostgresError('initdb-failed', `${provider.postgres} did not answer all checks`, { detail: log });
     return values.map(text => JSON.parse(text) as Answer[]);
-  } finally {
-    await rm(directory, { recursive: true, force: true });
-  }
+  });
 }
