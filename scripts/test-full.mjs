@@ -7,6 +7,8 @@ import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { relative, resolve } from 'node:path';
 import { appendToJournal, formatResult, readJournal } from './test-journal.mjs';
+import { runCommand } from './test-process.mjs';
+import { reportDurations } from './test-summary.mjs';
 
 /** Returns a line of advice for each requirement that this machine does not meet. */
 function findMissingRequirements() {
@@ -39,15 +41,8 @@ function refuse(message) {
   process.exit(2);
 }
 
-/** Returns true if the command succeeds. If it is interrupted, this process exits too. */
-function run([command, ...args], env) {
-  const { status, signal } = spawnSync(command, args, { stdio: ['ignore', 'inherit', 'inherit'], env });
-  if (['SIGINT', 'SIGTERM'].includes(signal) || [130, 143].includes(status)) process.exit(130);
-  return status === 0;
-}
-
 /** Runs the files of a Vitest project that have no result yet. Returns true if all its files have passed. */
-function runProject(project, journal, env) {
+async function runProject(project, journal, env) {
   const listing = execFileSync('vitest', ['list', '--filesOnly', '--project', project, '--json'], { env });
   const files = JSON.parse(listing).map(({ file }) => relative('.', file));
   const readVerdicts = () => new Map(readJournal(journal).map(({ name, isOk }) => [name, isOk]));
@@ -55,7 +50,8 @@ function runProject(project, journal, env) {
   const remaining = files.filter(file => !before.has(file)).map(file => resolve(file));
   const command = ['vitest', 'run', '--project', project, '--reporter=./scripts/test-journal.mjs', ...remaining];
   // Only the exit status tells of a leaked process, or of an error that belongs to no file.
-  const isClean = remaining.length === 0 || run(command, { ...env, TEST_JOURNAL: journal, TEST_REQUIREMENTS: 'all' });
+  const isClean =
+    remaining.length === 0 || (await runCommand(command, { ...env, TEST_JOURNAL: journal, TEST_REQUIREMENTS: 'all' }));
   const after = readVerdicts();
   return isClean && files.length > 0 && files.every(file => after.get(file));
 }
@@ -83,8 +79,8 @@ export async function runFullTier({ checks, projects, env }) {
     process.stdout.write(`\n== stage ${index + 1} of ${stages.length}: ${name}\n`);
     const startedAt = Date.now();
     const hasPassed = checks.includes(name)
-      ? run([process.execPath, 'scripts/test.mjs', name], env)
-      : runProject(name, journal, env);
+      ? await runCommand([process.execPath, 'scripts/test.mjs', name], env)
+      : await runProject(name, journal, env);
     const errors =
       identifyCheckout() === checkout ? [] : ['The checkout has changed during the run; see `git status`.'];
     const seconds = Math.round((Date.now() - startedAt) / 1000);
@@ -93,11 +89,14 @@ export async function runFullTier({ checks, projects, env }) {
 
   const results = readJournal(journal);
   const sum = field => results.reduce((total, result) => total + result[field], 0);
-  const failedFiles = results.filter(({ name, isOk }) => !isOk && !stages.includes(name));
+  const stageResults = results.filter(({ name }) => stages.includes(name));
+  const fileResults = results.filter(({ name }) => !stages.includes(name));
+  reportDurations(stageResults, fileResults, `test-results/durations-${checkout}.txt`);
+  const failedFiles = fileResults.filter(({ isOk }) => !isOk);
   const isOk = results.every(result => result.isOk);
   const summary = [
     ...failedFiles.map(result => `${formatResult(result)}\nTo repeat: npm run test:full -- ${result.name}\n`),
-    ...results.filter(({ name }) => stages.includes(name)).map(formatResult),
+    ...stageResults.map(formatResult),
     `${checkout}: ${isOk ? 'ok' : 'FAILED'}. ${sum('passed')} tests passed, ${sum('skipped')} were skipped, and ${failedFiles.length} files failed.`,
   ];
   process.stdout.write(`\n${summary.join('\n')}\n`);

@@ -1,22 +1,36 @@
-// Formats the last lines of a test run: the slowest files, why tests were skipped, and the totals.
+// Formats the last lines of a test run: the durations, why tests were skipped, and the totals.
 
+import { writeFileSync } from 'node:fs';
 import { relative } from 'node:path';
 
 const SLOWEST_FILE_COUNT = 10;
 
-/** A Vitest reporter. Unlike the JSON report, it knows the time of a file's imports and hooks. */
-export default class SlowestFilesReporter {
+/**
+ * A Vitest reporter that writes `{ name, seconds }` for each test file to the file that TEST_DURATIONS_FILE names.
+ * Unlike the JSON report, it knows the time of a file's imports and hooks.
+ */
+export default class DurationsReporter {
   onTestRunEnd(modules) {
-    const lines = modules
-      .map(module => {
-        const { collectDuration, duration } = module.diagnostic();
-        return { file: relative('.', module.moduleId), seconds: (collectDuration + duration) / 1000 };
-      })
-      .sort((a, b) => b.seconds - a.seconds)
-      .slice(0, SLOWEST_FILE_COUNT)
-      .map(({ file, seconds }) => `${seconds.toFixed(1).padStart(7)} s  ${file}\n`);
-    process.stdout.write(`Slowest files:\n${lines.join('')}\n`);
+    const files = modules.map(module => {
+      const { collectDuration, duration } = module.diagnostic();
+      return { name: relative('.', module.moduleId), seconds: (collectDuration + duration) / 1000 };
+    });
+    writeFileSync(process.env.TEST_DURATIONS_FILE, JSON.stringify(files));
   }
+}
+
+const formatRows = rows => rows.map(({ name, seconds }) => `${seconds.toFixed(1).padStart(8)} s  ${name}\n`).join('');
+
+/** Formats the slowest of `files`, each of which is `{ name, seconds }`. */
+export const formatSlowestFiles = (files, count = SLOWEST_FILE_COUNT) =>
+  `Slowest files:\n${formatRows(files.toSorted((a, b) => b.seconds - a.seconds).slice(0, count))}`;
+
+/** Prints the durations of the stages and of the slowest files, and writes them to `path` with those of all files. */
+export function reportDurations(stages, files, path) {
+  const total = { name: 'total', seconds: stages.reduce((sum, { seconds }) => sum + seconds, 0) };
+  const head = `Stages:\n${formatRows([...stages, total])}`;
+  writeFileSync(path, `${head}${formatSlowestFiles(files, Infinity)}`);
+  process.stdout.write(`\n${head}${formatSlowestFiles(files)}All durations are in ${path}\n`);
 }
 
 /**

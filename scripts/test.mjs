@@ -8,13 +8,14 @@
 // A stage is `types`, `lint` or a project of vitest.config.ts. A file is any part of a test file's path that contains
 // a slash or a dot.
 
-import { exec, spawnSync } from 'node:child_process';
+import { exec } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { GUARANTEE_TESTS, readServerTests } from './guarantee-tests.mjs';
 import { runFullTier } from './test-full.mjs';
-import { formatTotals } from './test-summary.mjs';
+import { createToolDirectory, runCommand } from './test-process.mjs';
+import { formatSlowestFiles, formatTotals, reportDurations } from './test-summary.mjs';
 
 const CHECKS = {
   types: ['tsc -b && tsc -p test'],
@@ -47,21 +48,26 @@ if (unknown.length > 0) {
 
 const results = join(root, 'test-results');
 const missingFile = join(results, 'missing-requirements.txt');
+const durationsFile = join(results, 'file-durations.json');
 const env = {
   ...(isFull && { TEST_REQUIREMENTS: 'all' }),
   ...process.env,
+  ...(isFull && createToolDirectory()),
   PATH: `${join(root, 'node_modules', '.bin')}${delimiter}${process.env.PATH}`,
   NO_COLOR: '1',
   TEST_TIER: isFull ? 'full' : 'quick',
   TEST_MISSING_FILE: missingFile,
+  TEST_DURATIONS_FILE: durationsFile,
 };
+/** `{ name, seconds }` for each stage that has run. */
+const stageDurations = [];
+process.chdir(root);
 
 /** Returns true if the command exits with status 0. */
-function run(stage, [command, ...commandArgs]) {
+async function run(stage, command) {
   const startedAt = Date.now();
-  process.stdout.write(`\n== ${stage}: ${command}\n`);
-  const { status } = spawnSync(command, commandArgs, { cwd: root, stdio: 'inherit', env });
-  return reportResult(stage, status === 0, startedAt);
+  process.stdout.write(`\n== ${stage}: ${command[0]}\n`);
+  return reportResult(stage, await runCommand(command, env), startedAt);
 }
 
 function reportResult(stage, isOk, startedAt) {
@@ -75,7 +81,7 @@ async function runTogether(stage, commands) {
   const runOne = command =>
     new Promise(resolve => {
       const startedAt = Date.now();
-      exec(command, { cwd: root, env }, (error, stdout, stderr) => {
+      exec(command, { env }, (error, stdout, stderr) => {
         process.stdout.write(`\n== ${stage}: ${command}\n${stdout}${stderr}`);
         resolve(reportResult(stage, error === null, startedAt));
       });
@@ -83,14 +89,15 @@ async function runTogether(stage, commands) {
   return (await Promise.all(commands.map(runOne))).every(Boolean);
 }
 
-if (isFull && args.length === 0) {
-  process.chdir(root);
+if (isFull && args.length === 0)
   process.exit((await runFullTier({ checks: Object.keys(CHECKS), projects: PROJECTS, env })) ? 0 : 1);
-}
 
 for (const [stage, commands] of Object.entries(CHECKS)) {
   const isWanted = (args.length === 0 && !isMore) || args.includes(stage);
-  if (isWanted && !(await runTogether(stage, commands))) process.exit(1);
+  if (!isWanted) continue;
+  const startedAt = Date.now();
+  if (!(await runTogether(stage, commands))) process.exit(1);
+  stageDurations.push({ name: stage, seconds: (Date.now() - startedAt) / 1000 });
 }
 if (args.length > 0 && projects.length + files.length === 0) process.exit(0);
 
@@ -108,11 +115,14 @@ function planRuns() {
   ];
 }
 
-/** Returns whether the run passed, and the selected tests from its report, which is test-results/NAME.json. */
-function runVitest({ name, projects, files = [], pattern = '' }) {
+const readJson = (file, fallback) => (existsSync(file) ? JSON.parse(readFileSync(file, 'utf8')) : fallback);
+
+/** Returns whether the run passed, its files' durations, and the selected tests from test-results/NAME.json. */
+async function runVitest({ name, projects, files = [], pattern = '' }) {
   const reportFile = join(results, `${name}.json`);
-  rmSync(reportFile, { force: true });
-  const passed = run('tests', [
+  for (const file of [reportFile, durationsFile]) rmSync(file, { force: true });
+  const startedAt = Date.now();
+  const passed = await run('tests', [
     'vitest',
     'run',
     ...projects.flatMap(project => ['--project', project]),
@@ -124,16 +134,22 @@ function runVitest({ name, projects, files = [], pattern = '' }) {
     `--outputFile.json=${reportFile}`,
     ...files,
   ]);
-  const { testResults = [] } = existsSync(reportFile) ? JSON.parse(readFileSync(reportFile, 'utf8')) : {};
+  stageDurations.push({ name: 'tests', seconds: (Date.now() - startedAt) / 1000 });
+  const { testResults = [] } = readJson(reportFile, {});
   return {
     passed,
+    fileDurations: readJson(durationsFile, []),
     tests: testResults.flatMap(file => file.assertionResults).filter(test => test.fullName.match(pattern)),
   };
 }
 
 mkdirSync(results, { recursive: true });
 writeFileSync(missingFile, '');
-const runs = planRuns().map(runVitest);
+const runs = [];
+for (const plan of planRuns()) runs.push(await runVitest(plan));
+const fileDurations = runs.flatMap(each => each.fileDurations);
+if (isFull) reportDurations(stageDurations, fileDurations, 'test-results/durations.txt');
+else process.stdout.write(`\n${formatSlowestFiles(fileDurations)}`);
 const passed = runs.every(each => each.passed);
 const tests = runs.flatMap(each => each.tests);
 const missing = readFileSync(missingFile, 'utf8').split('\n').filter(Boolean);

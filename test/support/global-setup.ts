@@ -35,7 +35,7 @@ function findMemoryDirectory(): string | null {
 export function setup(): () => Promise<void> {
   // Several test files pack the package at the same time, and must find nothing left to copy.
   if (process.env['TEST_TIER'] === 'full') execFileSync(process.execPath, ['packages/server/prepack.mjs']);
-  const parent = byTier({ quick: findMemoryDirectory(), full: null }) ?? tmpdir();
+  const parent = byTier({ quick: findMemoryDirectory(), full: null }) ?? process.env['TEST_SYSTEM_TMPDIR'] ?? tmpdir();
   // The name is short because the path of a Unix socket is limited to about 100 bytes.
   const directory = mkdtempSync(join(parent, 'ut-'));
   // An interrupted run has no teardown, and its files would go on using memory.

@@ -2,7 +2,7 @@
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { CreateBucketCommand, PutObjectCommand, S3Client } from '@aws-sdk/client-s3';
 import { pollUntil } from '@understudy/os';
@@ -32,15 +32,23 @@ export async function startS3TestServer(directory: string): Promise<S3TestServer
   writeFileSync(join(directory, 's3.json'), JSON.stringify({ identities }));
   const port = await freePort();
   const args = [
-    ...'server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none'.split(' '),
+    ...'-logtostderr server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none'.split(
+      ' ',
+    ),
     ...'-volume.max=100 -volume.minFreeSpace=0 -master.volumeSizeLimitMB=256 -filer.localSocket=filer.sock'.split(' '),
     ...`-s3 -s3.config=s3.json -s3.localSocket=s3.sock -s3.port.iceberg=0 -s3.port=${port}`.split(' '),
   ];
   for (const name of ['master', 'volume', 'filer']) args.push(`-${name}.port=${await freePort()}`);
-  for (const name of ['master', 'volume', 'filer', 's3']) args.push(`-${name}.port.grpc=${await freePort()}`);
+  // SeaweedFS has no option for the place of these sockets.
+  const sockets: string[] = [];
+  for (const name of ['master', 'volume', 'filer', 's3']) {
+    const grpcPort = await freePort();
+    args.push(`-${name}.port.grpc=${grpcPort}`);
+    sockets.push(`/tmp/seaweedfs-${name}-grpc-${grpcPort}.sock`);
+  }
   const child = spawn(join(condaBin('seaweedfs'), 'weed'), args, {
     cwd: directory,
-    env: {},
+    env: { TMPDIR: directory },
     stdio: ['ignore', 'ignore', 'pipe'],
   });
   let log = '';
@@ -54,6 +62,7 @@ export async function startS3TestServer(directory: string): Promise<S3TestServer
     proxy.close();
     child.kill('SIGKILL');
     await exited;
+    for (const socket of sockets) rmSync(socket, { force: true });
   };
   const bucket = 'backups';
   const client = new S3Client({ endpoint, forcePathStyle: true, region: 'us-east-1' });
