@@ -29,7 +29,8 @@ async function expectSnapshot(history: string): Promise<void> {
 }
 
 beforeAll(async () => {
-  cluster = await startCluster({ replicas: 1, user: 'shop' });
+  // The delay keeps an asynchronous commit from the replica until another commit flushes it.
+  cluster = await startCluster({ replicas: 1, user: 'shop', settings: { postgres: { wal_writer_delay: '10s' } } });
   await query(cluster.url, SCHEMA);
   await cluster.snapshot();
   expected = await query(cluster.url, DUMP_SQL);
@@ -105,6 +106,14 @@ test.each([
   await reset();
   await expect(holder.query('commit').then(() => holder.query('select from users'))).rejects.toThrow();
   expect((await idle.query('select from users')).rowCount).toBe(3);
+});
+
+test('a replica has no row that a test has deleted with an asynchronous commit', async () => {
+  await reset();
+  const changes = ['insert into big values (0)', 'set synchronous_commit = off', 'delete from big where n = 0'];
+  await query(await urlOf('primary'), ...changes);
+  await reset();
+  expect(await query(await urlOf('replica'), 'select n from big where n = 0')).toEqual([]);
 });
 
 test('a reset is right after a failover, and after a later snapshot', { tags: 'slow' }, async () => {

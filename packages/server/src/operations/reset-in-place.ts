@@ -167,8 +167,10 @@ async function execute(connection: Connection, plan: ResetPlan, xid: string): Pr
       `INSERT INTO ${name} (${columns}) OVERRIDING SYSTEM VALUE SELECT ${columns} FROM unnest(${pg.escapeLiteral(rows)}::${name}[])`,
     ]),
     ...plan.sequences.map(({ name, position }) => `SELECT setval(${pg.escapeLiteral(name)}, ${position})`),
+    // This commit flushes the test's asynchronous ones, also if nothing else is left to do. Replicas get only flushed WAL.
+    "SELECT pg_logical_emit_message(true, 'understudy', '')",
   ];
-  if (statements.length > 0) await connection.query(statements.join(';'));
+  await connection.query(statements.join(';'));
   // The rows may have filled free space in another order, which a query without ORDER BY would show.
   const [disordered] = await selectDiffering(connection, differing);
   return disordered === undefined ? null : `the rows of ${disordered.name} came back in another order`;
