@@ -116,6 +116,16 @@ test('a replica has no row that a test has deleted with an asynchronous commit',
   expect(await query(await urlOf('replica'), 'select n from big where n = 0')).toEqual([]);
 });
 
+test('a reset ends a transaction that it has noticed only by its lock', { tags: 'slow' }, async () => {
+  // The name hides the session from the reset's first check, as if it had begun just after that.
+  const late = new pg.Client({ connectionString: await urlOf('primary'), application_name: 'understudy router' });
+  await late.on('error', () => undefined).connect();
+  onTestFinished(() => late.end());
+  await late.query('begin; lock users');
+  expect(await reset()).toContain('lock timeout');
+  await expectSnapshot('a late transaction');
+});
+
 test('a reset is right after a failover, and after a later snapshot', { tags: 'slow' }, async () => {
   await query(cluster.url, ...ROW_CHANGES);
   await cluster.killPrimary();

@@ -15,10 +15,14 @@ const MAX_KEPT_BYTES = 32 * 1024 ** 2;
 /** A statement locks each of its relations and their indexes, and the lock table is limited. */
 const RELATIONS_PER_STATEMENT = 200;
 
-/** These settings make rows read and written as text keep their values and their order, and silence triggers. */
+/**
+ * These settings make rows read and written as text keep their values and their order, and silence triggers. A lock may
+ * belong to a transaction that has begun during the reset, and that only a copy ends.
+ */
 const SETTINGS_SQL = `SET session_replication_role = replica; SET synchronous_commit = on; SET row_security = off;
   SET jit = off; SET max_parallel_workers_per_gather = 0; SET synchronize_seqscans = off; SET extra_float_digits = 3;
-  SET datestyle = iso; SET intervalstyle = postgres; SET timezone = utc; SET xmloption = content; SET array_nulls = on`;
+  SET datestyle = iso; SET intervalstyle = postgres; SET timezone = utc; SET xmloption = content; SET array_nulls = on;
+  SET lock_timeout = '1s'`;
 
 /**
  * Lists the relations with the catalogs first. ANALYZE changes pg_statistic, but no result. An extension may cache its
