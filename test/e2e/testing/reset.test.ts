@@ -137,3 +137,11 @@ test('a reset is right after a failover, and after a later snapshot', { tags: 's
   expect(await changeAndReset(cluster.url, ...ROW_CHANGES)).toContain(IN_PLACE);
   await expectSnapshot('a later snapshot');
 });
+
+test('a value that differs from its text form comes back unchanged', { tags: 'slow' }, async () => {
+  const body = '<?xml version="1.0" encoding="UTF-8"?><a/>';
+  await query(cluster.url, `create table documents as select '${body}'::xml as body`);
+  await cluster.snapshot();
+  await changeAndReset(cluster.url, 'delete from documents');
+  expect(await query(cluster.url, 'select body::text from documents')).toEqual([{ body }]);
+});

@@ -135,10 +135,14 @@ export async function readSnapshotContents(
   return { oid, xid, relations };
 }
 
-/** Returns null for a table whose compressed values are too large. */
+/**
+ * Returns null if the table's compressed values are too large, or if their text does not give the same bytes again. The
+ * output of `xml`, for example, omits the declaration, and some types reject all input.
+ */
 async function readRows(connection: Connection, table: string): Promise<string | null> {
-  const sql = `SELECT rows FROM ${rowsSql(table)} AS r (rows) WHERE octet_length(rows) <= ${MAX_KEPT_TABLE_BYTES}`;
-  return (await connection.queryRows(sql))[0]?.['rows'] ?? null;
+  const sql = `SELECT rows FROM ${rowsSql(table)} AS r (rows) WHERE octet_length(rows) <= ${MAX_KEPT_TABLE_BYTES}
+    AND NOT EXISTS (SELECT FROM ONLY ${table} t WHERE t.* *<> (t.*)::text::${table})`;
+  return (await connection.queryRows(sql).catch(() => []))[0]?.['rows'] ?? null;
 }
 
 /**
