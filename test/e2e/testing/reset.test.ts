@@ -145,3 +145,17 @@ test('a value that differs from its text form comes back unchanged', { tags: 'sl
   await changeAndReset(cluster.url, 'delete from documents');
   expect(await query(cluster.url, 'select body::text from documents')).toEqual([{ body }]);
 });
+
+test('a reset does not run the function behind an operator of a constraint', { tags: 'slow' }, async () => {
+  await query(
+    cluster.url,
+    "create function noted(int) returns bool language sql as 'insert into public.audit values ($1) returning true'",
+    'create operator ! (function = noted, rightarg = int)',
+    'create table checked (n int check (! n))',
+    'insert into checked values (1)',
+  );
+  await cluster.snapshot();
+  expected = await query(cluster.url, DUMP_SQL);
+  await changeAndReset(cluster.url, 'delete from checked');
+  await expectSnapshot('an operator');
+});

@@ -41,7 +41,8 @@ const RELATIONS_SQL = `SELECT format('%I.%I', nspname, relname) AS name, relkind
       WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns,
     EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON refclassid = p.tableoid AND refobjid = p.oid
         JOIN pg_language l ON l.oid = prolang AND lanname NOT IN ('c', 'internal')
-      WHERE classid IN ('pg_constraint'::regclass, 'pg_class'::regclass) OR classid = 'pg_attrdef'::regclass AND objid IN (
+      WHERE classid = ANY ('{pg_constraint,pg_class,pg_operator,pg_amproc}'::regclass[])
+        OR classid = 'pg_attrdef'::regclass AND objid IN (
         SELECT d.oid FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE attgenerated <> '')
     ) AS runs_user_code
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
