@@ -97,6 +97,7 @@ export class TestActionRunner implements TestingController {
           hasLag(0),
           'The end of the lag',
           timeoutMs,
+          this.#isLagged,
         );
         return context.buildResult(`The database ${action.database} is dropped.`);
       default:
@@ -200,27 +201,22 @@ export class TestActionRunner implements TestingController {
   /** The reset of a test's own database leaves the lag of other tests alone, and does not await their replicas. */
   async #reset(target: SnapshotTarget, { database, orEmpty }: Extract<TestAction, { kind: 'reset' }>): Promise<string> {
     const { lsn, whyCopied } = await this.#resets.reset(target, orEmpty);
-    const ended = await this.#endLag(database);
-    await Promise.all(
-      this.#replicas.map(replica => {
-        const hasOthersLag = !ended.includes(replica.id) && getSimulatedLagMs(this.#deps.context.state, replica.id) > 0;
-        const condition = ended.includes(replica.id) ? `${hasLag(0)} AND` : `NOT ${hasLag(0)} OR`;
-        return hasOthersLag
-          ? null
-          : this.#waitOnServers([replica], `${condition} ${hasReplayed(lsn)}`, 'The reset', target.timeoutMs);
-      }),
-    );
+    await this.#endLag(database);
+    const isCurrent = `${hasLag(0)} AND ${hasReplayed(lsn)}`;
+    await this.#waitOnServers(this.#replicas, isCurrent, 'The reset', target.timeoutMs, this.#isLagged);
     return whyCopied === null
       ? 'Its rows and sequences were restored in place.'
       : `It was copied, because ${whyCopied}.`;
   }
 
+  /** Another test may set lag at any time, also while a reset waits for the replica. */
+  readonly #isLagged = (id: MemberId): boolean => getSimulatedLagMs(this.#deps.context.state, id) > 0;
+
   /** Ends the lag that the test with this database has set, or all lag. Returns the members that had such lag. */
   async #endLag(database: string | undefined): Promise<readonly MemberId[]> {
     const { context } = this.#deps;
     const ids = Object.keys(context.state.members).filter(
-      id =>
-        getSimulatedLagMs(context.state, id) > 0 && (database === undefined || this.#lagOwners.get(id) === database),
+      id => this.#isLagged(id) && (database === undefined || this.#lagOwners.get(id) === database),
     );
     if (ids.length > 0)
       await context.updateState(
@@ -275,18 +271,20 @@ export class TestActionRunner implements TestingController {
     return rows;
   }
 
-  /** Waits until `SELECT condition` is true on each server. Throws `timed-out`, or `test-action-failed`. */
+  /** Waits until `SELECT condition` is true on each server that is not exempt. Throws `timed-out`, or `test-action-failed`. */
   async #waitOnServers(
     servers: readonly MemberStatus[],
     condition: string,
     what: string,
     timeoutMs: number,
+    isExempt?: (id: MemberId) => boolean,
   ): Promise<void> {
     const waitOn = async (server: MemberStatus): Promise<void> => {
       const query = (sql: string) =>
         this.#connections.use(this.#deps.urls.memberEndpoint(server), timeoutMs, each => each.queryRow(sql));
       const result = await pollUntil(
         async () => {
+          if (isExempt?.(server.id)) return true;
           if ((await query(`SELECT ${condition} AS holds`))['holds'] === 't') return true;
           // An earlier test may have left a transaction open that holds replay back.
           const blocker = this.#deps.context.status.members.find(({ id }) => id === server.id)?.replayBlocker;
