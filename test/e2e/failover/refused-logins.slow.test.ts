@@ -99,9 +99,15 @@ it.runIf(existsSync('/proc/self/maps'))('no replica is promoted that has lost it
   expect((await cluster.command('events', '--limit', '2000')).stdout).not.toContain('sequences-not-advanced');
 });
 
+/** The rename comes first, because the agent may write a settings file again before the last file is gone. */
+function removeDirectory(path: string): void {
+  renameSync(path, `${path}.removed`);
+  rmSync(`${path}.removed`, { recursive: true, maxRetries: 10 });
+}
+
 it.each([
   ['emptied', emptyDirectory],
-  ['removed', (path: string) => rmSync(path, { recursive: true, maxRetries: 5 })],
+  ['removed', removeDirectory],
 ])('a primary whose directory is %s is replaced and rejoins, and the settings stay', async (_, destroy) => {
   const cluster = await startWithRow(2);
   expectSuccess(await cluster.command('config', 'set', 'work_mem', '7MB'));
