@@ -218,7 +218,7 @@ export const messageTooLargeError = (bytes: number, limitBytes: number): RouterF
     `The router accepts messages of up to ${limitBytes} bytes.`,
     'Split the statement, or use COPY.',
   );
-/** Who cancels a statement, in the words of PostgreSQL's message (ProcessInterrupts in postgres.c). */
+/** The cause of a cancellation, in the words of PostgreSQL's message (ProcessInterrupts in postgres.c). */
 export type CancelCause = 'user request' | 'statement timeout';
 export const queryCanceledError = (cause: CancelCause): RouterFailure =>
   new RouterFailure({ severity: 'ERROR', code: '57014', message: `canceling statement due to ${cause}` });

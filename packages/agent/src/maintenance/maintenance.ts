@@ -146,7 +146,7 @@ export class ServerMaintenance {
       this.#problems.update('settings-overridden', this.#settingsGuard.problem);
     else this.#problems.update('settings-overridden', null);
     this.#problems.update('admits-nobody', getLoginRefusal(server)?.why ?? null);
-    // What is missing together with the whole directory has an alarm of its own, with another remedy.
+    // A directory that is missing as a whole has an alarm of its own, with another remedy.
     if (server.kind === 'absent')
       for (const code of ['primary-damaged', 'own-objects-lost'] as const) this.#problems.update(code, null);
     const { oldestWalLsn } = this.#slotMaintenance;

@@ -43,7 +43,7 @@ export class EncryptedStorage implements ArchiveStorage {
   readonly #readsPlainArchive: boolean;
   /** Keeps `addKeysToRecords` from bringing back a record that this process has just replaced or removed. */
   readonly #recordChanges = new SerialQueue();
-  /** What `archive.json` said when it was last read. Null if it was missing, or has not been read. */
+  /** The contents of `archive.json` when it was last read. Null if it was missing, or has not been read. */
   #archive: { readonly id: string } | 'plain' | null = null;
   /** Saves the key exchange when `archive.json` is read again, as it is before each write. */
   #lastOwnerRecord: { readonly stored: Buffer; readonly hints: string; readonly object: DecryptedObject } | null = null;

@@ -20,7 +20,7 @@ export interface ActivityFacts {
 
 type Row = { -readonly [Field in keyof SessionActivity]: SessionActivity[Field] };
 
-/** What a backend waits for: another backend, whose key is `MEMBER/PID`, or something that only words can name. */
+/** The cause of a backend's wait: another backend, whose key is `MEMBER/PID`, or something that only words can name. */
 type Blocker =
   | { readonly kind: 'backend'; readonly key: string }
   | { readonly kind: 'other'; readonly description: 'prepared transaction' | 'replay' };

@@ -30,7 +30,7 @@ export interface ClusterConfiguration {
   readonly server?: ServerConfiguration;
 }
 
-/** What the primary's data directory holds, apart from the cluster's access rules and settings. */
+/** The configuration in the primary's data directory, apart from the cluster's access rules and settings. */
 export interface ServerConfiguration {
   /** `postgres:` in the configuration of its machine. */
   readonly postgres: PostgresSettings;

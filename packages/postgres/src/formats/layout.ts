@@ -72,7 +72,7 @@ export async function chooseClusterDirectory(options: {
   return { path: join('/var/lib/understudy', cluster), fallbackReason: reason };
 }
 
-/** What a running server and its agent can write while, or after, their directory is emptied. None of it is data. */
+/** The files that a server and its agent can write while, or after, their directory is emptied. None holds data. */
 const LEFTOVER_FILE =
   /^((understudy[\w-]*|postgresql\.auto|pg_hba|pg_ident)\.conf|postmaster\.\w+|current_logfiles|standby\.signal|pg_stat(_tmp)?\/.*|.*\/pg_internal\.init.*)(\.\w+\.tmp)?$/;
 

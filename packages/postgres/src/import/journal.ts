@@ -2,7 +2,7 @@
 
 /** The caller of an import keeps its progress. A value may contain whatever `structuredClone` accepts. */
 export interface ImportJournal<Progress extends ImportProgress> {
-  /** What an earlier import has saved last, or null. */
+  /** The progress that an earlier import has saved last, or null. */
   readonly saved: Progress | null;
   /** Resolves when the value would survive a power cut. */
   readonly save: (progress: Progress) => Promise<void>;

@@ -34,7 +34,7 @@ export interface LiftedRights {
 
 interface UnloggedCopyOptions {
   readonly isSourceGone: boolean;
-  /** What an interrupted call has last passed to `saveLifted`, or null. */
+  /** The value that an interrupted call has last passed to `saveLifted`, or null. */
   readonly lifted: LiftedRights | null;
   readonly saveLifted: (lifted: LiftedRights) => Promise<void>;
   readonly signal: AbortSignal;

@@ -8,7 +8,7 @@ import { type AnsweringWorker, askWorker } from './collect.ts';
 const TIMEOUT_MS = 12_000;
 const POLL_INTERVAL_MS = 100;
 
-/** What became of the backends that the pools had. */
+/** The numbers of pooled backends, by the outcome of their replacement. */
 export interface Replacement {
   readonly closed: number;
   /** A transaction, a pinned session or a client that goes on writing has them. */

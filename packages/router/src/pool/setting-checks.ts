@@ -15,7 +15,7 @@ export const OBJECT_SETTINGS: readonly string[] = [
   'default_text_search_config',
 ];
 
-/** What drivers commonly send, and every role may set. A login that has nothing else needs no lookup. */
+/** The settings that drivers commonly send, and every role may set. A login that has no others needs no lookup. */
 export const UNCHECKED_SETTINGS: ReadonlySet<string> = new Set([
   'application_name',
   'client_encoding',

@@ -47,7 +47,7 @@ interface Probe {
   readonly others: ReadonlyMap<string, InstallationSupport>;
 }
 
-/** What a later process needs if the source no longer answers. */
+/** The facts that a later process needs if the source no longer answers. */
 export interface SourceKnowledge {
   readonly source: ServerContents;
   readonly seenAtMs: Readonly<Record<'databases' | 'settings' | 'values', number>>;

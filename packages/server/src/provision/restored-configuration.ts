@@ -37,7 +37,7 @@ export function withRestoredConfiguration(
   return { ...next, durability: configureDurability(next, settings, sources.keys()) };
 }
 
-/** What no cluster takes from an archive, as a sentence without the final period. */
+/** The configuration that no cluster takes from an archive, as a sentence without the final period. */
 export const NOT_RESTORED_NOTE =
   "the archive's location (backups.to), addresses, certificates and the other settings of a single process come only from this cluster's own configuration";
 

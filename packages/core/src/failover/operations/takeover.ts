@@ -1,7 +1,7 @@
 // The rule by which a copy may take the place of the server that it was made from (the "source"). An import, a standby
 // cluster and a major upgrade each gather the facts in their own way, and word the verdict for their own command.
 
-/** What was seen of the source. Each objection is absent if the caller has seen no sign of it. */
+/** The observations of the source. Each objection is absent if the caller has seen no sign of it. */
 export interface TakeoverFacts {
   /**
    * The last thing from the source that the copy is known to have, or null if nothing proves where its writes end:
@@ -24,7 +24,7 @@ export interface TakeoverFacts {
   readonly lacksWal?: boolean;
 }
 
-/** What the operator has accepted or confirmed. */
+/** The risks and facts that the operator has accepted or confirmed. */
 export interface TakeoverConsent {
   /** The source may go on committing, so that the two diverge. */
   readonly acceptsSplit?: boolean;

@@ -36,7 +36,7 @@ export interface FollowedTablesOptions {
   readonly onNote: (note: string) => void;
 }
 
-/** What a later process needs to continue. */
+/** The state that a later process needs to continue. */
 export interface FollowedTablesState {
   readonly followed: Map<string, FollowedTable>;
   readonly deferred: string[];

@@ -38,7 +38,7 @@ export interface SubscriptionOptions extends FollowedTablesOptions {
   readonly signal: AbortSignal;
 }
 
-/** What a later process needs to continue a subscription whose initial sync is complete. */
+/** The state that a later process needs to continue a subscription whose initial sync is complete. */
 export interface SubscriptionState {
   readonly tables: FollowedTablesState;
   readonly schema: Definitions;

@@ -44,7 +44,7 @@ interface SyncMonitorOptions extends ImportStreamingOptions {
   readonly signal: AbortSignal;
 }
 
-/** What a later process needs to notice that the source has restarted, or has lost something. */
+/** The state that a later process needs to notice that the source has restarted, or has lost something. */
 export interface SyncMonitorState {
   readonly lostSlot: string | undefined;
   readonly flushedLsn: Lsn | 'receded';
