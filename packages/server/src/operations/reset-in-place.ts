@@ -176,7 +176,7 @@ async function execute(connection: Connection, plan: ResetPlan, xid: string): Pr
       `INSERT INTO ${name} (${columns}) OVERRIDING SYSTEM VALUE SELECT ${columns} FROM unnest(${pg.escapeLiteral(rows)}::${name}[])`,
     ]),
     ...plan.sequences.map(({ name, position }) => `SELECT setval(${pg.escapeLiteral(name)}, ${position})`),
-    // This commit flushes the test's asynchronous ones, also if nothing else is left to do. Replicas get only flushed WAL.
+    // This commit flushes the asynchronous ones of the test, because replicas get only flushed WAL.
     "SELECT pg_logical_emit_message(true, 'understudy', '')",
   ];
   await connection.query(statements.join(';'));

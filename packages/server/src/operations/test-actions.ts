@@ -271,7 +271,7 @@ export class TestActionRunner implements TestingController {
     return rows;
   }
 
-  /** Waits until `SELECT condition` is true on each server that is not exempt. Throws `timed-out`, or `test-action-failed`. */
+  /** Waits until `SELECT condition` is true on each server not exempt. Throws `timed-out` or `test-action-failed`. */
   async #waitOnServers(
     servers: readonly MemberStatus[],
     condition: string,
