@@ -349,6 +349,8 @@ export class PostgresServer {
    */
   async fence(): Promise<number> {
     const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
+    // The processes are found by their directory, which may have been moved. An immediate shutdown ends them all too.
+    if (this.#postmaster && killed === 0) trySignal(this.#postmaster.pid, 'SIGQUIT');
     if (this.#postmaster) await waitForExit(this.#postmaster, FENCE_TIMEOUT_MS);
     return killed;
   }
