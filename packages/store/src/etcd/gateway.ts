@@ -285,14 +285,20 @@ export class EtcdGateway {
     }
     if (this.#token === cachedToken) this.#token = null;
     const startedAtMs = performance.now();
-    const { token } = await this.#post<{ token: string }>(
+    const { token } = await this.#post<{ token: string | null }>(
       endpoint,
       LOGIN_PATH,
       { name: login.user, password: login.password },
       null,
-    ).finally(() => {
-      this.#lastLoginMs = performance.now() - startedAtMs;
-    });
+    )
+      .catch((error: Error) => {
+        // While other members set up the roles, etcd refuses requests in flight, although it takes no login yet.
+        if (error.message.includes('authentication is not enabled')) return { token: null };
+        throw error;
+      })
+      .finally(() => {
+        this.#lastLoginMs = performance.now() - startedAtMs;
+      });
     this.#token = token;
     return await send(token);
   }
