@@ -74,7 +74,7 @@ export class SessionContinuity {
         : this.#waiter.blockOn(resolveLostRequest(this.#components, this.#waiter, request, progress));
     // A request of the client starts the replay just as well.
     if (progress.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
-    if (request.progress.isSkipped) return null;
+    if (progress.kind === 'skipped') return null;
     const hasStarted = request.progress.sentMessageCount > 0;
     if (state.hasUnacknowledgedLostWrite) {
       const kind = classifyAfterLostWrite(request);

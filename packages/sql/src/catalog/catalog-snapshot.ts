@@ -47,6 +47,8 @@ export class CatalogSnapshot implements CatalogLookup {
   readonly #snapshotsByPath = new Map<SearchPathId, CatalogSnapshot>();
   #summary: CodeSummary | null = null;
   #reachableFlags: number | null = null;
+  /** The router asks for this several times for each statement. */
+  #hasSessionDependentPlans: boolean | undefined;
   readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
@@ -131,7 +133,7 @@ export class CatalogSnapshot implements CatalogLookup {
    * could come from another client.
    */
   get hasSessionDependentPlans(): boolean {
-    return this.#has(EffectFlag.sessionDependentPlans);
+    return (this.#hasSessionDependentPlans ??= this.#has(EffectFlag.sessionDependentPlans));
   }
 
   /**
