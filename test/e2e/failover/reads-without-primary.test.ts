@@ -49,11 +49,24 @@ async function run(...args: string[]): Promise<void> {
   expect(code, stderr).toBe(0);
 }
 
+/** Returns a function that resumes the processes before the test ends. */
+function freezeProcesses(pids: readonly number[]): () => void {
+  const thaw = (): void => signalAll(pids, 'SIGCONT');
+  signalAll(pids, 'SIGSTOP');
+  thaws.push(thaw);
+  return thaw;
+}
+
 /** Keeps further WAL from the replicas. */
 async function freezeWalSenders(direct: pg.Client): Promise<void> {
-  const pids = (await direct.query('SELECT pid FROM pg_stat_replication')).rows.map(({ pid }) => pid);
-  signalAll(pids, 'SIGSTOP');
-  thaws.push(() => signalAll(pids, 'SIGCONT'));
+  freezeProcesses((await direct.query('SELECT pid FROM pg_stat_replication')).rows.map(({ pid }) => pid));
+}
+
+/** The replicas still receive WAL. Resolves to a function that lets them replay it. */
+async function freezeReplay(): Promise<() => void> {
+  const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
+  const startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+  return freezeProcesses(await Promise.all(replicas.map(async each => (await each.query(startup)).rows[0].pid)));
 }
 
 beforeAll(async () => {
@@ -258,11 +271,7 @@ describe('while the primary is frozen', () => {
     await direct.query("CREATE ROLE leaver LOGIN PASSWORD 'old'");
     await read(reader);
     await connect({ user: 'leaver', password: 'old' });
-    const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
-    const startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
-    const pids = await Promise.all(replicas.map(async each => (await each.query(startup)).rows[0].pid));
-    signalAll(pids, 'SIGSTOP');
-    thaws.push(() => signalAll(pids, 'SIGCONT'));
+    const resumeReplay = await freezeReplay();
     await direct.query("ALTER ROLE leaver PASSWORD 'new'");
     await write(direct);
     await freezeMember();
@@ -271,8 +280,27 @@ describe('while the primary is frozen', () => {
       connect({ user: 'leaver', password: 'old' }).catch(error => error.code),
     ]);
     await waitForReads('waiting', 'no replica is known to have the last commits');
-    signalAll(pids, 'SIGCONT');
+    resumeReplay();
     expect(await outcomes).toEqual([lastId, '28P01']);
+  });
+
+  test('a session that has written before the router knew the catalog reads once a replica has supplied it', async () => {
+    await (await connectToPrimary()).query('CREATE DATABASE unread');
+    const direct = await connectToPrimary({ database: 'unread' });
+    await direct.query('CREATE TABLE posts (id int)');
+    const resumeReplay = await freezeReplay();
+    // The write does not need this catalog, but the router's poll does.
+    await direct.query('BEGIN; LOCK pg_policy');
+    const client = await connect({ database: 'unread' });
+    await write(client);
+    const waiting = "SELECT pid FROM pg_locks WHERE relation = 'pg_policy'::regclass AND NOT granted";
+    freezeProcesses([await until('the poll', async () => (await direct.query(waiting)).rows[0]?.pid)]);
+    await direct.query('COMMIT');
+    await freezeMember();
+    const outcome = read(client);
+    await waitForReads('waiting', 'no replica is known to have the last commits');
+    resumeReplay();
+    expect(await outcome).toBe(lastId);
   });
 });
 

@@ -190,7 +190,7 @@ export class SessionCheckout {
     const keepsPlans =
       connection.role === 'primary' &&
       connection.leftovers.lastSession === backends &&
-      state.pins.requiresReadsOnPrimary;
+      (state.pins.requiresReadsOnPrimary || state.pins.awaitsCatalog);
     if (step.kind === 'apply-settings' && keepsPlans) return await reapplySettings(connection, settings);
     if (setTransactionSql) await connection.query(setTransactionSql);
     await runResetStep(connection, step, backends, settings);

@@ -90,7 +90,7 @@ export class BackendPins {
     this.hasState = this.#pins.size > 0 || this.#channels.size > 0;
     this.isPinned = this.hasState || this.awaitsCatalog;
     this.areUnconfirmed = this.#unverified.size > 0;
-    this.requiresReadsOnPrimary = this.awaitsCatalog || this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
+    this.requiresReadsOnPrimary = this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
     this.preventsBackendReuse = !this.reasons.every(isAuditable);
   }
 

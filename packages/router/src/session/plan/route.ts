@@ -188,6 +188,8 @@ function findReasonToUsePrimary(
     return routeReason('serializable-default');
   if (!state.settings.canApplyOnReplica) return routeReason('settings-refused');
   if (state.pins.requiresReadsOnPrimary) return routeReason('session-pinned');
+  // A replica can supply the catalog, so with this reason a read need not go to a primary that does not answer.
+  if (state.pins.awaitsCatalog) return routeReason('catalog-stale');
   return null;
 }
 
