@@ -146,6 +146,28 @@ test('a value that differs from its text form comes back unchanged', { tags: 'sl
   expect(await query(cluster.url, 'select body::text from documents')).toEqual([{ body }]);
 });
 
+test('a change that the text form does not show is undone', { tags: 'slow' }, async () => {
+  await query(cluster.url, "create table feeds as select '<a/>'::xml as body");
+  await cluster.snapshot();
+  await changeAndReset(cluster.url, `update feeds set body = '<?xml version="1.0"?><a/>'`);
+  expect(await query(cluster.url, 'select body::text from feeds')).toEqual([{ body: '<a/>' }]);
+});
+
+test('rows beyond the limits of one table, or of all, come back by a copy', { tags: 'slow' }, async () => {
+  // Each value is compressed on disk, and has a little less than 1 MB as text.
+  const wide = Array.from({ length: 35 }, (_, i) => `create table wide${i} as select repeat('x', 1000000) as body`);
+  await query(cluster.url, "create table too_wide as select repeat('x', 1100000) as body", ...wide);
+  await cluster.snapshot();
+  for (const [table, how, length] of [
+    ['wide0', IN_PLACE, 1_000_000],
+    ['too_wide', 'was copied', 1_100_000],
+    ['wide34', 'was copied', 1_000_000],
+  ] as const) {
+    expect(await changeAndReset(cluster.url, `delete from ${table}`)).toContain(how);
+    expect(await query(cluster.url, `select length(body) from ${table}`)).toEqual([{ length }]);
+  }
+});
+
 test('a reset does not run the function behind an operator of a constraint', { tags: 'slow' }, async () => {
   await query(
     cluster.url,

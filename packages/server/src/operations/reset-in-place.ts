@@ -66,7 +66,12 @@ export interface SnapshotContents extends Omit<CreatedDatabase, 'name'> {
 type Relation = Pick<SavedRelation, 'kind' | 'name'>;
 
 const isNewSql = (xid: string): string => `age(xmin) < (SELECT age('${xid}'::xid))`;
-const rowsSql = (table: string): string => `(SELECT coalesce(array_agg(t.*)::text, '{}') FROM ONLY ${table} t)`;
+/**
+ * Selects the table's rows as text, or nothing if that text does not give the same bytes again. The output of `xml`,
+ * for example, omits the declaration.
+ */
+const selectRowsSql = (table: string): string => `SELECT coalesce(array_agg(t.*)::text, '{}') AS rows
+  FROM ONLY ${table} t HAVING bool_and(t.* *= (t.*)::text::${table}) IS NOT FALSE`;
 
 const preparedConnections = new WeakSet<Connection>();
 
@@ -136,13 +141,9 @@ export async function readSnapshotContents(
   return { oid, xid, relations };
 }
 
-/**
- * Returns null if the table's compressed values are too large, or if their text does not give the same bytes again. The
- * output of `xml`, for example, omits the declaration, and some types reject all input.
- */
+/** Returns null if the table's compressed values are too large, or if their text is lossy or rejected as input. */
 async function readRows(connection: Connection, table: string): Promise<string | null> {
-  const sql = `SELECT rows FROM ${rowsSql(table)} AS r (rows) WHERE octet_length(rows) <= ${MAX_KEPT_TABLE_BYTES}
-    AND NOT EXISTS (SELECT FROM ONLY ${table} t WHERE t.* *<> (t.*)::text::${table})`;
+  const sql = `SELECT rows FROM (${selectRowsSql(table)}) AS r WHERE octet_length(rows) <= ${MAX_KEPT_TABLE_BYTES}`;
   return (await connection.queryRows(sql).catch(() => []))[0]?.['rows'] ?? null;
 }
 
@@ -190,6 +191,6 @@ async function selectDiffering(
   tables: ResetPlan['rewritten'],
 ): Promise<ResetPlan['rewritten']> {
   if (tables.length === 0) return [];
-  const results = await connection.query(tables.map(({ name }) => `SELECT ${rowsSql(name)} AS rows`).join(';'));
+  const results = await connection.query(tables.map(({ name }) => selectRowsSql(name)).join(';'));
   return tables.filter(({ contents }, index) => results[index]?.[0]?.['rows'] !== contents.rows);
 }
