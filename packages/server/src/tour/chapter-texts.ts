@@ -86,7 +86,7 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
     title: 'A post goes viral',
     idea: 'With about 100 reads for every write, reads usually overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak read rate by what one server can answer, and add one replica in case a server fails.',
     doing:
-      'This chapter leaves your cluster alone. Its experiment is in the lab of the example blog, which has a cluster and readers of its own.',
+      'The experiment for this chapter is in the lab of the example blog, which has a cluster and readers of its own.',
     question:
       'One machine can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
     choices: [
