@@ -253,9 +253,9 @@ export const listPrimaryReadReasons = (): readonly RouteReasonCode[] =>
     code => getRouteAdvice(code) !== '',
   );
 
-/** Returns the user-facing description of a reason, followed by its detail. */
+/** Returns the user-facing description of a reason, followed by its detail. Another version's code describes itself. */
 export function describeRouteReason({ code, detail }: RouteReason): string {
-  if (isClassificationCode(code)) return describeClassificationReason({ code, detail });
+  if (isClassificationCode(code)) return describeClassificationReason({ code, detail }) ?? code;
   const { description } = ROUTE_REASONS[code];
   return detail === '' ? description : `${description}: ${detail}`;
 }

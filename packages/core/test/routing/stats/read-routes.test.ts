@@ -24,6 +24,13 @@ test('the share leaves out write transactions, and the reasons of several router
   expect(summarizeReads({ recent: { 'write-transaction': 5 } })).toMatchObject({ replicaShare: null, reasons: [] });
 });
 
+test('a reason that only a router of another version knows is described by its code', () => {
+  const recent = { 'later-reason': 7 } as ReadCountsByReason;
+  expect(summarizeReads({ recent }).reasons).toEqual([
+    { code: 'later-reason', reads: 7, description: 'later-reason', advice: '' },
+  ]);
+});
+
 describe('the warning that replicas get almost no reads', () => {
   const raised = decideUnusedReplicasWarning(
     null,
