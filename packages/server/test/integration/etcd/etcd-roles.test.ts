@@ -4,10 +4,11 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { get } from 'node:https';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { has } from '../../../../../test/support/requirements.ts';
 import { until } from '../../../../../test/support/wait.ts';
+import { EtcdGateway } from '../../../../store/src/etcd/gateway.ts';
 import { callEtcd, listEtcdMembers } from '../../../../store/src/etcd/nodes.ts';
 import { EtcdStore, type EtcdStoreOptions } from '../../../../store/src/etcd/store.ts';
 import { toBase64 } from '../../../../store/src/etcd/values.ts';
@@ -88,6 +89,21 @@ describe.runIf(has('etcd'))('an etcd with the files of `init`', () => {
     ['cluster/member/add', { peerURLs: ['https://127.0.0.1:1'] }],
   ])('a proxy may not call %s', async (path, body) => {
     await expect(asProxy(path, body)).rejects.toThrow('permission denied');
+  });
+
+  test('reads succeed while another member changes the roles, before authentication is on', async () => {
+    const [reader, admin] = [new EtcdGateway(member), new EtcdGateway(member)];
+    await admin.call('auth/disable', {});
+    onTestFinished(async () => {
+      await admin.call('auth/enable', {});
+      for (const gateway of [reader, admin]) gateway.close();
+    });
+    // etcd refuses only a read that overlaps the change.
+    for (let round = 0; round < 25; round++) {
+      const reads = Array.from({ length: 8 }, () => reader.call('kv/range', key('state')));
+      const grant = admin.call('auth/user/grant', { user: 'root', role: 'root' });
+      await expect(Promise.all([...reads, grant])).resolves.toHaveLength(9);
+    }
   });
 
   test('an unreadable message of a proxy keeps no member from starting', async () => {
