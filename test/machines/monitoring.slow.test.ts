@@ -2,7 +2,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFailed, test } from 'vitest';
 import { parse, stringify } from 'yaml';
 import { primaryOf } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
@@ -91,6 +91,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'prometheus'))('monitoring three
   test('G14: status names a proxy that cannot reach the primary, until it can', async () => {
     const { id } = primaryOf(await machines.whenHealthy());
     machines.network.cut(machines.addressOf(id), [machines.proxies[0]!]);
+    onTestFailed(() => machines.network.heal(machines.addressOf(id)));
     expect(await whenAlarms(`router-cut-off ${id}`)).toContain(`The proxy p1 cannot connect to ${id}`);
     machines.network.heal(machines.addressOf(id));
     await machines.whenHealthy();

@@ -88,8 +88,10 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const alarms = [...listStorageAlarms(inputs), ...otherAlarms];
   const outages = [...(inputs.router.outages ?? []), ...describeOutageReads(inputs)];
   const ready = verdict === 'healthy' && outages.length === 0;
-  // The summary names these alarms only if nothing else in it explains why the cluster is degraded.
-  const alarmProblems = ready
+  // The summary names these alarms only if nothing else in it explains why the cluster is degraded. The sentence on
+  // reads names neither the router nor the cause.
+  const isUnexplained = verdict === 'healthy' && !inputs.router.outages?.length;
+  const alarmProblems = isUnexplained
     ? otherAlarms.map(({ code, member, details }) => fillPlaceholders(findAlarm(code).problem, { ...details, member }))
     : [];
   const otherProblems = [...outages, ...describeArchiveAlarm(inputs), ...alarmProblems];
