@@ -57,10 +57,6 @@ const DRY_RUNS = {
   emptyEtcd: ['machine recover'],
 };
 
-/** Gives the commands something to undo. */
-const PREPARE = `echo 'host all,replication all all scram-sha-256' > rules; echo 'host all postgres all scram-sha-256' > other-rules
-  understudy config access set rules; understudy config set work_mem 7MB`;
-
 /** The suffix that a file has while it is written. */
 const TEMPORARY = '[.][0-9a-f]{8}[.](tmp|unfinished)';
 
@@ -80,6 +76,17 @@ async function output(shell: Shell, script: string): Promise<string> {
   const result = await shell(`set -e -o pipefail\n${script}`);
   expectSuccess(result);
   return result.stdout;
+}
+
+/** Gives the commands something to undo. The archive records each change a moment later. */
+async function changeConfiguration(shell: Shell, archive: string): Promise<void> {
+  await output(
+    shell,
+    `echo 'host all,replication all all scram-sha-256' > rules; echo 'host all postgres all scram-sha-256' > other-rules
+    understudy config access set rules; understudy config set work_mem 7MB`,
+  );
+  const findRecord = `grep -q '"7MB"' ${archive}/configuration/*.json`;
+  await until('the record of the last change', async () => (await shell(findRecord)).code === 0);
 }
 
 async function expectNoChange(lines: readonly string[], shell: Shell, observe: () => Promise<unknown>): Promise<void> {
@@ -132,7 +139,8 @@ describe.runIf(hasSystemWith('postgresql-15', 'micromamba'))('on one machine, a 
     env.SOURCE = `host=127.0.0.1 port=${new URL(env.PRIMARY).port}`;
     await main.waitForStatus('a backup', ({ archive }) => archive?.oldestAtMs != null);
     const sql = ['CREATE TABLE kept (id serial PRIMARY KEY)', 'CREATE TABLE gone ()', 'DROP TABLE gone'];
-    await output(shellOf(main), `psql "$PRIMARY" ${sql.map(text => `-c '${text}'`).join(' ')}\n${PREPARE}`);
+    await output(shellOf(main), `psql "$PRIMARY" ${sql.map(text => `-c '${text}'`).join(' ')}`);
+    await changeConfiguration(shellOf(main), 'archive');
   });
   afterAll(() => main.destroy());
 
@@ -242,7 +250,7 @@ describeOnMachines('on several machines, a dry run changes nothing', [], () => {
     await reader.follow('3. Start', [...reader.machines.values()]);
     if ((await reader.whenHealthy(1)).primary !== 'n1') await reader.operate(1, 'switchover --yes --to n1');
     await reader.whenStatus(1, 'a backup', ({ archive }) => archive?.oldestAtMs != null);
-    await output(apiShell, PREPARE);
+    await changeConfiguration(apiShell, '/opt/installed/archive');
     await reader.whenHealthy(1);
     const primary = await output(apiShell, 'understudy url --role primary');
     const observe = () => Promise.all([readMachines(), readEtcd(), output(shell, `PRIMARY=${primary}${DUMP}`)]);
