@@ -297,6 +297,8 @@ describe('while the primary is frozen', () => {
     freezeProcesses([await until('the poll', async () => (await direct.query(waiting)).rows[0]?.pid)]);
     await direct.query('COMMIT');
     await freezeMember();
+    // After an answer of its own, the router sends the session's backend a keepalive, which stays unanswered.
+    await client.query('SHOW understudy.consistency');
     const outcome = read(client);
     await waitForReads('waiting', 'no replica is known to have the last commits');
     resumeReplay();

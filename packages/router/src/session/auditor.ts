@@ -173,7 +173,8 @@ export class SessionAuditor {
       inFlight,
       queue,
     } = this.#components;
-    if (state.status !== 'I' || inFlight.size > 0 || !primary?.isIdle) return true;
+    // The connection need not be idle: a silent primary never answers a keepalive.
+    if (state.status !== 'I' || inFlight.size > 0 || primary?.status !== 'I' || primary.isLost) return true;
     this.#analyzeWithCatalog(primary);
     if (state.pins.needsAudit) this.#blockOnAudit(this.#auditPrimary(primary));
     // During a series of migrations, a busy session would otherwise never leave its backend to others.
