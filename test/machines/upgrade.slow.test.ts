@@ -1,6 +1,6 @@
 // Machines are lost during a major upgrade. test/long/maintenance.slow.test.ts has the upgrade that succeeds.
 
-import { existsSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -34,16 +34,13 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba'))('a major upgrade'
   test('G18: the replicas cancel it and fail over if the primary is lost while pg_upgrade links its files', async () => {
     const { primary, address, other } = await findRoles();
     const upgrading = machines.command(other, ...UPGRADE);
-    const disabled = join(
-      machines.network.directory,
-      'data',
-      primary,
-      'members',
-      primary,
-      'data/global/pg_control.old',
-    );
+    const data = join(machines.network.directory, 'data', primary, 'members', primary, 'data');
+    const disabled = join(data, 'global/pg_control.old');
     await Promise.race([until('linked files', () => existsSync(disabled), 120_000), upgrading.then(expectSuccess)]);
     machines.lose(address);
+    // The lost machine cannot remove pg_upgrade's socket directory, which is in the /tmp that all machines share.
+    const options = readFileSync(join(data, 'postmaster.opts'), 'utf8');
+    rmSync(/\/tmp\/understudy-upgrade-\w+/.exec(options)![0], { recursive: true, force: true });
     expect(await upgrading).toMatchObject({
       code: 1,
       stderr: expect.stringContaining(`${primary} stopped responding`),

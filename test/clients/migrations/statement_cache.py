@@ -5,6 +5,7 @@ Usage: statement_cache.py URL
 import ast
 import asyncio
 import json
+import os
 import pathlib
 import sys
 from urllib.parse import urlsplit
@@ -65,7 +66,9 @@ async def with_psycopg():
 async def with_odbc():
     url = urlsplit(URL)
     options = f"Server={url.hostname};Port={url.port};Database={url.path[1:]};UID={url.username};PWD={url.password}"
-    c = pyodbc.connect(f"Driver={{PostgreSQL Unicode}};{options};UseServerSidePrepare=1", autocommit=True)
+    # Debian's odbcinst.ini turns on a log in /tmp.
+    os.environ["ODBCSYSINI"] = os.devnull
+    c = pyodbc.connect(f"Driver=psqlodbcw.so;{options};UseServerSidePrepare=1", autocommit=True)
     cursor = c.cursor()
 
     async def run(sql, values):

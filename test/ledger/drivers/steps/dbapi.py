@@ -6,7 +6,9 @@ import sys
 
 name = sys.argv[1]
 driver = importlib.import_module(name)
-odbc = "Driver={{PostgreSQL Unicode}};Server={PGHOST};Port={PGPORT};Database={PGDATABASE};Uid={PGUSER};Pwd={PGPASSWORD}"
+# Debian's odbcinst.ini turns on a log in /tmp, so the driver is named by its file, and that configuration is not read.
+os.environ["ODBCSYSINI"] = os.devnull
+odbc = "Driver=psqlodbcw.so;Server={PGHOST};Port={PGPORT};Database={PGDATABASE};Uid={PGUSER};Pwd={PGPASSWORD}"
 placeholder = "?" if driver.paramstyle == "qmark" else "%s"
 for line in sys.stdin:
     try:
