@@ -74,6 +74,7 @@ export function buildTopology(
     ...systems,
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
+    ...(findOperationRequiringDrain(state)?.fromTerm === rule.term ? { isStopPlanned: true } : {}),
     ...(state.history.at(-1)?.trigger === 'upgrade' ? { xidBoundary: XID_BOUNDARY_OF_UPGRADE } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.firstOpenXid ? { firstOpenXid: report.firstOpenXid } : {}),

@@ -100,6 +100,8 @@ export interface Topology {
    * router's connections to the previous primary.
    */
   readonly isFormerLost?: true;
+  /** Set from the request for a switchover or a restart of the primary until its election or restart has ended. */
+  readonly isStopPlanned?: true;
   /**
    * The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if
    * unknown.

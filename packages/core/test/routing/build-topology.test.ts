@@ -147,6 +147,17 @@ describe('the primary accepts no new work', () => {
     expect(topology(overrides).primary.kind).toBe('open');
   });
 
+  test.each([
+    ['a switchover', switchover, true],
+    ['a switchover of an older term', { ...switchover, fromTerm: 6 }, undefined],
+    ['a manual failover', { ...switchover, kind: 'failover', acceptDataLoss: false }, undefined],
+    ['its restart', { kind: 'restart', id: 'r', member: 'n1', fromTerm: 7, atMs: 0, startedAtMs: 1 }, true],
+    ['no request', null, undefined],
+  ] as const)('after it has gone with %s', (_what, intent, isStopPlanned) => {
+    const built = topology({ state: { intent }, reports: { n1: report('n1', { kind: 'absent' }) } });
+    expect([built.primary.kind, built.isStopPlanned]).toEqual(['absent', isStopPlanned]);
+  });
+
   test('and stays unconfirmed when a switchover is requested', () => {
     const reports = { n1: report('n1', primary(), { openTerm: null }) };
     expect(topology({ state: { intent: switchover }, reports, drain }).primary.kind).toBe('unconfirmed');

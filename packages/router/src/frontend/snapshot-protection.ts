@@ -113,12 +113,7 @@ export class SnapshotProtection {
     this.#reader = reader;
     if (state.status === 'E') return null;
     const needsRowsKept = this.#lacksFeedback && this.#keepsSnapshot(request);
-    // A switchover waits for the snapshots on replicas, so a new one waits for the next primary. A primary that the
-    // router cannot reach may still run VACUUM.
-    if (
-      (primary.kind === 'draining' && !state.hasSnapshotOnReplica && this.#hasTransactionSnapshot(request)) ||
-      (primary.kind === 'absent' && needsRowsKept && this.#hasTransactionSnapshot(request))
-    ) {
+    if (primary.kind !== 'open' && this.#mustAwaitPrimary(request, needsRowsKept)) {
       if (inFlight.size > 0) return 'blocked';
       request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
       return Promise.resolve();
@@ -140,6 +135,21 @@ export class SnapshotProtection {
     request.progress.restartRead();
     const hasSnapshot = state.hasSnapshotOnReplica;
     return this.#holder?.state === 'open' && !hasSnapshot ? null : this.#awaitHolder(request, hasSnapshot);
+  }
+
+  /** Returns true if the request would be safe on a replica only beside a primary that accepts work. */
+  #mustAwaitPrimary(request: ClientRequest, needsRowsKept: boolean): boolean {
+    const { context, state } = this.#dependencies;
+    const { primary, isStopPlanned } = context.topologyTracker.topology;
+    const usesOneSnapshot = this.#hasTransactionSnapshot(request);
+    // A primary that the router cannot reach may still run VACUUM.
+    if (primary.kind === 'absent' && needsRowsKept && usesOneSnapshot) return true;
+    if (state.hasSnapshotOnReplica) return false;
+    // A drain waits for the snapshots on replicas.
+    if (primary.kind === 'draining' && usesOneSnapshot) return true;
+    // The election or the restarts that follow a planned stop interrupt the replicas, and these reads cannot move.
+    const hasStopped = isStopPlanned === true && context.positions.view.outage !== null;
+    return hasStopped && (usesOneSnapshot || (this.#runsQueries(request) && isStreamed(request)));
   }
 
   async #awaitHolder(request: ClientRequest, hasSnapshot: boolean): Promise<void> {

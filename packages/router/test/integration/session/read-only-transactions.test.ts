@@ -1,6 +1,7 @@
+import type { Topology } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -293,4 +294,60 @@ test('a report keeps its snapshot while its replica is out of the topology, as d
   } finally {
     fixture.topology.set(fullTopology);
   }
+});
+
+describe('after the primary has stopped for a switchover', () => {
+  const SNAPSHOT = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
+  const absent = { kind: 'absent', reason: 'it has stopped' } as const;
+  let open: Topology;
+
+  beforeAll(() => void (open = fixture.topology.current()));
+  afterEach(() => fixture.topology.set(open));
+
+  const stopPrimary = (): void => fixture.topology.set({ ...open, primary: absent, isStopPlanned: true });
+
+  /** At this level, a replica can answer without a primary. */
+  async function connectReader(): Promise<pg.Client> {
+    const reader = await connectClient(fixture);
+    await reader.query('SET understudy.consistency = eventual');
+    return reader;
+  }
+
+  async function untilHeldOrAnswered(answer: Promise<unknown>): Promise<void> {
+    let isAnswered = false;
+    void Promise.allSettled([answer]).then(() => (isAnswered = true));
+    await until('the read waits or is answered', async () => isAnswered || fixture.proxy.stats().held === 1);
+  }
+
+  test('a new snapshot waits, because the election would end it', async () => {
+    const reader = await connectReader();
+    stopPrimary();
+    await reader.query(SNAPSHOT);
+    const first = count(reader);
+    await untilHeldOrAnswered(first);
+    // No replica is listed until the next primary is established.
+    fixture.topology.set({ ...open, primary: absent, replicas: [] });
+    fixture.topology.set(open);
+    expect(await count(reader)).toBe(await first);
+    await reader.query('COMMIT');
+  });
+
+  test('COPY waits, because it could not begin again after a slow promotion', async () => {
+    const reader = await connectReader();
+    stopPrimary();
+    const copied = reader.query('COPY t TO STDOUT');
+    await untilHeldOrAnswered(copied);
+    expect(fixture.proxy.stats().held).toBe(1);
+    fixture.topology.set(open);
+    expect((await copied).rowCount).toBe(await count(await connectClient(fixture)));
+  });
+
+  test('a plain read and an older snapshot go on', async () => {
+    const [plain, early] = [await connectReader(), await connectReader()];
+    await early.query(SNAPSHOT);
+    const before = await count(early);
+    stopPrimary();
+    expect([await count(plain), await count(early)]).toEqual([before, before]);
+    await early.query('COMMIT');
+  });
 });
