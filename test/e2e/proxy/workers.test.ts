@@ -281,3 +281,12 @@ describe('several workers act as one proxy', () => {
     await waitForEvent('names n9, which is not a member');
   });
 });
+
+it('G19: a proxy starts no more workers than its connections allow, and says so', async ({ onTestFinished }) => {
+  const cluster = await TestCluster.start({ replicas: 0, proxy: { workers: 4, maxServerConnections: 12 } });
+  onTestFinished(() => cluster.destroy());
+  expect((await cluster.command('config', 'get', 'proxy.workers')).stdout).toMatch(/^proxy\.workers +\S+ +2 /m);
+  await until('a warning', async () =>
+    (await cluster.command('status')).stdout.replaceAll(/\s+/g, ' ').includes('runs 2 of the 4 workers'),
+  );
+});

@@ -416,7 +416,7 @@ export const SETTINGS_TABLE = {
     default: null,
     scope: 'routerStart',
     description:
-      'Number of threads that serve clients. They share the limits below. null: one for each core that the proxy may use, or for every four if a server runs on the same machine, as far as memory and those limits allow.',
+      'Number of threads that serve clients. They share the limits below, and at most one starts for every six connections of `proxy.maxServerConnections`. null: one for each core that the proxy may use, or for every four if a server runs on the same machine, as far as memory and those limits allow.',
   },
   'proxy.maxClients': {
     type: { min: 1, max: 100_000 },

@@ -8,6 +8,7 @@ import {
   type ConnectionLimit,
   getReserve,
   type IdleConnection,
+  INTERNAL_CONNECTIONS,
   mayUseReserve,
   OVERDUE_AFTER_MS,
   type RouterClaim,
@@ -18,11 +19,6 @@ import type { BackendConnection, ReclaimableSession } from '../backend/connectio
 import type { RouterOptions } from '../options.ts';
 import { type CountedLimit, createLimit, isOverLimit } from './limit.ts';
 
-/**
- * Set aside for the connections that must never wait: one each for WAL positions, for logins, for the checks around a
- * change of primary, and for the first database's catalog.
- */
-const INTERNAL_CONNECTIONS = 4;
 /** Stands in for the setting of a tenant's counters, which have no limit. */
 const TENANT = 'tenant';
 

@@ -22,7 +22,7 @@ import { withSharedSettings } from '../settings/shared.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { ProxyProcess, type ProxyProcessOptions } from './processes/proxy-process.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
-import { describeSurplusWorkers, withWorkerCount } from './worker-count.ts';
+import { describeWorkerMismatch, withWorkerCount } from './worker-count.ts';
 
 /** All files are read this often, because no notification announces a change behind a link, as in a mounted Secret. */
 const POLL_INTERVAL_MS = 3000;
@@ -114,7 +114,7 @@ export class RouterService {
     });
     const poll = (): void => void this.reload('file').then(() => this.#pollTimer.refresh());
     this.#pollTimer = setTimeout(poll, POLL_INTERVAL_MS).unref();
-    this.report = reportProcessSettings({ ...options, ...config, role: 'routers', problem: null });
+    this.report = this.#buildReport(null);
     this.#stopWatching = options.source.store?.watch({
       onState: ({ state }) => {
         if (state.settings?.version !== this.#config.state?.settings?.version) void this.reload('file');
@@ -129,12 +129,17 @@ export class RouterService {
     const config = await resolveConfig(options, started);
     const access = source.access ?? (await source.readAccess());
     const proxy = { ...buildProxyOptions(config.settings, config.tls, access), name, host, port };
-    const withWorkers = source.serverHosts === null ? proxy : await withWorkerCount(proxy, source.serverHosts);
-    return new RouterService(options, { ...config, access }, withWorkers);
+    return new RouterService(options, { ...config, access }, await withWorkerCount(proxy, source.serverHosts));
   }
 
   get config(): RouterConfig {
     return this.#config;
+  }
+
+  /** What the router has made of its settings, such as the number of workers that it has started. */
+  get actual(): NonNullable<ProcessSettingsInputs['actual']> {
+    const isCountSet = this.#config.settings.proxy.workers !== null;
+    return { ...this.#options.actual, ...(isCountSet && { 'proxy.workers': this.#workerCount }) };
   }
 
   /** Applies what has changed, and reports the result as an event. No client is disconnected. Never rejects. */
@@ -145,10 +150,10 @@ export class RouterService {
       await this.#apply(config, cause === 'signal' && errors.length === 0).catch(error => errors.push(error));
       const problem = errors[0]
         ? `The router keeps its previous settings: ${errors[0].message}`
-        : describeSurplusWorkers(this.#workerCount, config.settings.proxy);
+        : describeWorkerMismatch(this.#workerCount, config.settings.proxy);
       if (problem !== null && (problem !== this.report.problem || cause === 'signal'))
         this.#emit('router-warning', problem);
-      this.report = reportProcessSettings({ ...this.#options, ...this.#config, role: 'routers', problem });
+      this.report = this.#buildReport(problem);
     });
   }
 
@@ -181,6 +186,10 @@ export class RouterService {
     if (needsReload) await this.process.reload(options);
     if (needsReload || description !== null)
       this.#emit('settings-reloaded', description ?? 'The router has reloaded its settings and certificates.');
+  }
+
+  #buildReport(problem: string | null): ProcessSettings {
+    return reportProcessSettings({ ...this.#options, ...this.#config, actual: this.actual, role: 'routers', problem });
   }
 
   #emit(kind: UnsavedEvent['kind'], message: string): void {

@@ -318,7 +318,7 @@ export class Supervisor {
       ...inputs,
       role: 'all',
       current: router.config.current,
-      actual: { ...actual, port: ports.router },
+      actual: { ...router.actual, ...actual, port: ports.router },
     });
     return { ...report, version: router.report.version, problem: inputs.problem ?? router.report.problem };
   }

@@ -1,9 +1,9 @@
-// Finds out how many worker threads a proxy starts if `proxy.workers` is not set.
+// Finds out how many worker threads a proxy starts.
 
 import { lookup } from 'node:dns/promises';
 import { availableParallelism, networkInterfaces, totalmem } from 'node:os';
 import { dirname, join } from 'node:path';
-import { isLoopback } from '@understudy/core/routing';
+import { isLoopback, MIN_ROUTER_CONNECTIONS } from '@understudy/core/routing';
 import { readFile } from '@understudy/os/fs';
 import type { ProxyOptions } from '@understudy/proxy/options';
 
@@ -47,22 +47,43 @@ export function decideWorkerCount({ cores, memoryBytes, isShared }: ProxyMachine
   return Math.max(1, Math.floor(count));
 }
 
-/** Returns a warning if the `count` workers that were chosen at the start cannot follow the reloaded settings. */
-export function describeSurplusWorkers(
+/** More workers than this would together exceed `maxServerConnections`, even with the smallest shares. */
+const findMaxWorkers = ({ maxServerConnections }: PoolLimits): number =>
+  Math.max(1, Math.floor(maxServerConnections / MIN_ROUTER_CONNECTIONS));
+
+/** Returns a warning if the `count` workers that were chosen at the start do not match the present settings. */
+export function describeWorkerMismatch(
   count: number,
   pools: PoolLimits & Pick<ProxyOptions, 'workers'>,
 ): string | null {
-  if (pools.workers !== null || count === 1) return null;
   const advice = `needs fewer than the router's ${count} workers, and applies in full only after a restart of Understudy.`;
+  const maxWorkers = findMaxWorkers(pools);
+  if (count > maxWorkers) return `A proxy.maxServerConnections of ${pools.maxServerConnections} ${advice}`;
+  if (pools.workers !== null && count < pools.workers) {
+    const fact = `The router runs ${count} of the ${pools.workers} workers in proxy.workers`;
+    return count < maxWorkers
+      ? `${fact}. A restart of Understudy starts more.`
+      : `${fact}, because each needs ${MIN_ROUTER_CONNECTIONS} connections, and proxy.maxServerConnections is ` +
+          `${pools.maxServerConnections}. Lower proxy.workers, or raise that limit together with max_connections.`;
+  }
+  if (pools.workers !== null || count === 1) return null;
   if (pools.poolMode === 'session') return `Session pooling ${advice}`;
   const limit = findLowestLimit(pools);
   return limit < count ? `A connection limit of ${limit} ${advice}` : null;
 }
 
-/** Returns the options with a number of workers. `serverHosts` are the hosts of the servers and of etcd. */
-export async function withWorkerCount(options: ProxyOptions, serverHosts: readonly string[]): Promise<ProxyOptions> {
+/**
+ * Returns the options with the number of workers to start, which may be lower than the configured one. `serverHosts`
+ * are the hosts of the servers and of etcd; with null, one worker is the default.
+ */
+export async function withWorkerCount(
+  options: ProxyOptions,
+  serverHosts: readonly string[] | null,
+): Promise<ProxyOptions> {
+  // A refusal would keep a proxy from restarting after the server's max_connections has been lowered.
+  if (options.workers !== null) return { ...options, workers: Math.min(options.workers, findMaxWorkers(options)) };
   // Windows cannot share a port among threads.
-  if (options.workers !== null || process.platform === 'win32') return options;
+  if (serverHosts === null || process.platform === 'win32') return options;
   const machine = {
     cores: Math.min(availableParallelism(), await readCpuLimit()),
     memoryBytes: Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY),

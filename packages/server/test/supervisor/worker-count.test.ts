@@ -3,7 +3,12 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
 import { expect, onTestFinished, test } from 'vitest';
-import { decideWorkerCount, describeSurplusWorkers, readCpuLimit } from '../../src/supervisor/worker-count.ts';
+import {
+  decideWorkerCount,
+  describeWorkerMismatch,
+  readCpuLimit,
+  withWorkerCount,
+} from '../../src/supervisor/worker-count.ts';
 
 const GB = 2 ** 30;
 
@@ -60,10 +65,41 @@ test.each([
 
 test('a reloaded setting that needs fewer workers is reported, unless the operator chose their number', () => {
   const warn = (count: number, options: object) =>
-    describeSurplusWorkers(count, { ...DEFAULT_PROXY_OPTIONS, ...options });
+    describeWorkerMismatch(count, { ...DEFAULT_PROXY_OPTIONS, ...options });
   expect(warn(4, { roleConnections: { reports: 2 } })).toMatch(/limit of 2 .* restart/);
   expect(warn(4, { poolMode: 'session' })).toMatch(/Session pooling .* restart/);
   expect(warn(4, { poolSize: 20 })).toBeNull();
   expect(warn(1, { poolMode: 'session' })).toBeNull();
   expect(warn(4, { poolMode: 'session', workers: 4 })).toBeNull();
+});
+
+test.each([
+  [25, 150, 25, /^$/],
+  [26, 150, 25, /runs 25 of the 26 workers/],
+  [64, 384, 64, /^$/],
+  [2, 1, 1, /runs 1 of the 2 workers/],
+  [1, 1, 1, /^$/],
+])('of %i configured workers with %i connections, %i start', async (workers, maxServerConnections, count, warning) => {
+  const options = {
+    ...DEFAULT_PROXY_OPTIONS,
+    router: { user: 'router', password: '', database: 'postgres' },
+    workers,
+    maxServerConnections,
+  };
+  expect((await withWorkerCount(options, null)).workers).toBe(count);
+  expect(describeWorkerMismatch(count, options) ?? '').toMatch(warning);
+});
+
+test.each([null, 4])('a reloaded limit that four workers would exceed is reported (proxy.workers: %s)', workers => {
+  const warn = (maxServerConnections: number) =>
+    describeWorkerMismatch(4, { ...DEFAULT_PROXY_OPTIONS, workers, maxServerConnections });
+  expect(warn(24)).toBeNull();
+  expect(warn(23)).toMatch(/maxServerConnections of 23 .* restart/);
+});
+
+test('once the limit has been raised, the warning about missing workers asks only for a restart', () => {
+  const warn = (maxServerConnections: number) =>
+    describeWorkerMismatch(2, { ...DEFAULT_PROXY_OPTIONS, workers: 4, maxServerConnections });
+  expect(warn(17)).toMatch(/raise that limit/);
+  expect(warn(18)).toMatch(/A restart of Understudy starts more\.$/);
 });

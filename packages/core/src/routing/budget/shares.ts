@@ -7,6 +7,15 @@
 export const getDefaultConnectionLimit = (maxConnections: number): number =>
   Math.max(1, Math.floor(maxConnections * 0.75), maxConnections - 50);
 
+/**
+ * Set aside in each router for the connections that must never wait: one each for WAL positions, for logins, for the
+ * checks around a change of primary, and for the first database's catalog.
+ */
+export const INTERNAL_CONNECTIONS = 4;
+
+/** What a router may open however small its share is: its internal connections, one for clients, and its reserve. */
+export const MIN_ROUTER_CONNECTIONS: number = INTERNAL_CONNECTIONS + 2;
+
 /** What one router (a worker of a proxy) reports about its connections to one server. */
 export interface RouterClaim {
   /** The most that the router may have until its next report. */
