@@ -10,9 +10,8 @@ import { fileURLToPath } from 'node:url';
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const stamps = join(root, 'node_modules', '.understudy');
 
-const [major, minor] = process.versions.node.split('.').map(Number);
-if (major < 20 || (major === 20 && minor < 19)) {
-  process.stderr.write(`error: Understudy needs Node.js 20.19 or later; this is ${process.versions.node}.\n`);
+if (Number.parseInt(process.versions.node, 10) < 26) {
+  process.stderr.write(`error: Understudy needs Node.js 26 or later; this is ${process.versions.node}.\n`);
   process.exit(1);
 }
 

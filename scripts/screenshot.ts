@@ -107,7 +107,7 @@ async function captureAll(directory: string, on: Browser): Promise<void> {
 /** Writes to `path` until the disk is full, and returns `path`. */
 function fillDisk(path: string): string {
   const file = openSync(path, 'w');
-  for (let block = Buffer.alloc(1024 ** 2); block.length > 0; ) {
+  for (let block = Buffer.alloc(1024 ** 2); block.length > 0;) {
     try {
       writeSync(file, block);
     } catch {

@@ -19,15 +19,6 @@ jobs:
     with:
       arguments: full ${{ matrix.stages }}
 
-  node:
-    strategy:
-      fail-fast: false
-      matrix:
-        major: ["20", "22", "24", "26"]
-    uses: ./.github/workflows/test.yml
-    with:
-      node: ${{ matrix.major }}
-
   postgres:
     strategy:
       fail-fast: false

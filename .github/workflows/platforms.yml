@@ -25,6 +25,6 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
         with:
-          node-version: "24"
+          node-version: 26
       - run: npm test
       - run: npm run test:more

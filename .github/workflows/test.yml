@@ -6,9 +6,6 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      node:
-        type: string
-        default: "24"
       arguments:
         description: The arguments of .ci/run.
         type: string
@@ -22,7 +19,7 @@ jobs:
     timeout-minutes: 180
     # The tests use Debian 12's packages, and create namespaces and mounts.
     container:
-      image: node:${{ inputs.node || '24' }}-bookworm
+      image: node:26-bookworm
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - uses: actions/checkout@v5

@@ -62,7 +62,7 @@ export async function measureVisit(
   const alternate = async (routed: pg.Client, pooled: pg.Client, forSeconds: number): Promise<VisitorResult> => {
     const [ours, theirs]: [number[], number[]] = [[], []];
     let onReplicas = 0;
-    for (const endMs = performance.now() + forSeconds * 1000; performance.now() < endMs; ) {
+    for (const endMs = performance.now() + forSeconds * 1000; performance.now() < endMs;) {
       ours.push(await time(routed));
       const [route] = Object.values((await routed.query('SHOW understudy.last_route')).rows[0]);
       if (!String(route).startsWith(`${cluster.primaryId}:`)) onReplicas += 1;

@@ -14,8 +14,8 @@ const { dependencies, version: packageVersion } = JSON.parse(readFileSync(join(d
 const entryPoint = program => ({ in: fileURLToPath(programUrl(program)), out: program.replaceAll('/', '-') });
 
 /**
- * The AWS SDK is bundled because its later releases need Node.js 22, and a pinned dependency would still install the
- * latest release of each of its parts. It gets a file of its own, which only programs that use a bucket load.
+ * The AWS SDK is bundled because a pinned dependency would still install the latest release of each of its parts. It
+ * gets a file of its own, which only programs that use a bucket load.
  */
 const separateAwsSdk = {
   name: 'separate-aws-sdk',
@@ -38,7 +38,7 @@ const { metafile } = await build({
   outdir: bundle,
   bundle: true,
   platform: 'node',
-  target: 'node20',
+  target: 'node26',
   // Each program is one file without the code that only others use. It is CommonJS, because `import` of a built-in
   // module evaluates all its lazy exports, such as the root certificates of node:tls. A module that is imported
   // dynamically is still evaluated only on demand.
@@ -49,16 +49,12 @@ const { metafile } = await build({
   // lines stay short, for stack traces.
   minifyWhitespace: true,
   lineLimit: 120,
-  // `pg` checks whether it runs on Cloudflare. On Node.js versions without `navigator`, that check would load all of
-  // fetch.
   define: {
-    navigator: 'bundleNavigator',
     'import.meta.url': 'bundleUrl',
     'process.env.BUNDLED_VERSION': JSON.stringify(packageVersion),
   },
   banner: {
-    js: `'use strict'; const bundleUrl = require('node:url').pathToFileURL(__filename).href;
-const bundleNavigator = { userAgent: 'Node.js' };`,
+    js: `'use strict'; const bundleUrl = require('node:url').pathToFileURL(__filename).href;`,
   },
   metafile: true,
   logLevel: 'warning',

@@ -10,7 +10,7 @@ RUN micromamba create --yes --quiet --prefix /opt/postgresql --override-channels
       postgresql=$POSTGRES_MAJOR pgvector $EXTENSIONS \
  && rm -rf /opt/postgresql/include /opt/postgresql/share/doc /opt/postgresql/share/man /opt/postgresql/lib/*.a
 
-FROM node:24-bookworm-slim
+FROM node:26-bookworm-slim
 # The account and its directories are those of the postgres image. etcd is for clusters on several machines.
 # Dumps from that image name the locale en_US.UTF-8.
 RUN groupadd --gid 999 postgres \

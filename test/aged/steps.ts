@@ -42,7 +42,7 @@ export function generateSteps(seed: number, count: number): Step[] {
     Array<Operation>(weight).fill(name as Operation),
   );
   const steps: Step[] = [];
-  for (let replicas = INITIAL_REPLICAS; steps.length < count; ) {
+  for (let replicas = INITIAL_REPLICAS; steps.length < count;) {
     const operation = random.pick(operations);
     const after = replicas + Number(operation === 'add-replica') - Number(operation === 'remove-replica');
     if (after < 1 || after > MAX_REPLICAS) continue;

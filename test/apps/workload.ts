@@ -81,7 +81,7 @@ export class Workload {
     };
     await Promise.all(
       this.#articlesByUser.map(async articles => {
-        for (let edited = 0; !signal.aborted; ) {
+        for (let edited = 0; !signal.aborted;) {
           if (!(await succeeds(tallies.writes, this.#edit(articles, edited, ++this.#rounds)))) continue;
           for (let i = 0; i < READS_PER_WRITE_IN_FAULTS; i++)
             await succeeds(tallies.reads, this.#read(articles[edited]!, i));

@@ -195,7 +195,7 @@ async function fillDiskTemporarily(directory: string): Promise<void> {
   const { bavail, bsize } = statfsSync(directory);
   await run('fallocate', ['--length', String(bavail * bsize - 2 ** 25), filler]);
   const file = openSync(filler, 'a');
-  for (let chunk = Buffer.alloc(1 << 20); chunk.length > 0; ) {
+  for (let chunk = Buffer.alloc(1 << 20); chunk.length > 0;) {
     try {
       writeSync(file, chunk);
     } catch {

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { run, waitForExit } from '../support/program.ts';
 import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
@@ -27,8 +27,6 @@ describe.runIf(has('psql'))('real clients through the router', () => {
 
   beforeAll(async () => {
     installDrivers();
-    // If this variable is set, each driver process reads all certificates at startup.
-    vi.stubEnv('NODE_EXTRA_CA_CERTS', '');
     directory = mkdtempSync(join(tmpdir(), 'understudy-clients-'));
     cluster = await TestCluster.start({ replicas: 1, ...(withServerPrograms && { binDir: DEBIAN_BIN }) });
   });

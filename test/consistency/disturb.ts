@@ -157,7 +157,7 @@ export function* scheduleDisturbances(seed: number, durationMs: number): Generat
     { at: 1 / 2, what: 'switchover' },
     { at: 2 / 3, what: 'kill-primary' },
   ];
-  for (let n = seed, nowMs = 0; ; ) {
+  for (let n = seed, nowMs = 0; ;) {
     const due = large[0];
     if (due !== undefined && nowMs >= due.at * durationMs) {
       large.shift();

@@ -27,11 +27,7 @@ export interface Rows {
 }
 
 export type WrongRows =
-  | 'not stored'
-  | 'stored in part'
-  | 'stored twice'
-  | 'stored despite an error'
-  | 'only the dependent write is stored';
+  'not stored' | 'stored in part' | 'stored twice' | 'stored despite an error' | 'only the dependent write is stored';
 
 /** Returns how the rows contradict the outcome, or null. `isInDoubt` allows a first write that failed to be stored. */
 export function compareRows(rows: Rows, expected: Rows, outcome: string, isInDoubt = false): WrongRows | null {

@@ -5,7 +5,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import pg from 'pg';
 import { checkCoordination } from '../chaos/coordination-checker.ts';
 import { CoordinationWorkload } from '../chaos/coordination-workload.ts';
@@ -32,9 +32,11 @@ const TIME_ZONES = ['Europe/Paris', 'Asia/Tokyo', 'America/Lima', 'Africa/Cairo'
 const { values } = parseArgs({
   options: { faults: { type: 'string', default: '30' }, seed: { type: 'string', default: '1' } },
 });
-const faults = fc.sample(
-  fc.record({ seconds: fc.integer({ min: 1, max: 20 }), direction: fc.constantFrom('both', 'both', 'in', 'out') }),
-  { numRuns: Number(values.faults), seed: Number(values.seed), unbiased: true },
+const faults = await fc.sample(
+  fc.noBias(
+    fc.record({ seconds: fc.integer({ min: 1, max: 20 }), direction: fc.constantFrom('both', 'both', 'in', 'out') }),
+  ),
+  { numRuns: Number(values.faults), seed: Number(values.seed) },
 );
 
 const problems: string[] = [];

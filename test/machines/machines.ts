@@ -172,7 +172,7 @@ export class Machines {
    */
   async whenHealthy(timeoutMs?: number): Promise<StatusDocument> {
     const isHealthy = ({ verdict, members }: StatusDocument): boolean => verdict === 'healthy' && members.length === 3;
-    for (let term = 0; ; ) {
+    for (let term = 0; ;) {
       const statuses: StatusDocument[] = [];
       for (const member of [0, 1, 2])
         statuses.push(

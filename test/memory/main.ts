@@ -1,6 +1,6 @@
 // Measures the peak memory of a proxy with one worker, while many clients send statements that all differ. It exits
 // with 1 if the peak reaches the 256 MB that a worker is meant to need.
-// `npm run check -- memory` runs it on each Node.js.
+// `npm run check -- memory` runs it.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';

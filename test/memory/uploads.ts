@@ -1,5 +1,5 @@
 // Measures the memory of a proxy with one worker, while ten clients each upload 50 MB at once, and after that. It exits
-// with 1 if either is over its limit. `npm run check -- memory uploads` runs it on each Node.js.
+// with 1 if either is over its limit. `npm run check -- memory uploads` runs it.
 
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

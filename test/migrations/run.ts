@@ -42,7 +42,7 @@ function createRandomBelow(seed: number): ClientContext['below'] {
 
 function* shuffleCommands(rounds: number, below: ClientContext['below']): Generator<Command> {
   for (let round = 0; round < rounds; round++)
-    for (const left = [...STEPS]; left.length > 0; ) yield* left.splice(below(left.length), 1).flat();
+    for (const left = [...STEPS]; left.length > 0;) yield* left.splice(below(left.length), 1).flat();
 }
 
 class MigrationRun {

@@ -56,7 +56,7 @@ async function runClients(cluster: TestCluster, limit: LimitCase): Promise<void>
   const url = Object.assign(new URL(cluster.url), { username: role, password: 'app' }).href;
   let [written, isReloading] = [0, true];
   const repeat = async (work: () => Promise<void>): Promise<void> => {
-    for (let [successes, failures] = [0, 0]; successes < ROUNDS || isReloading; ) {
+    for (let [successes, failures] = [0, 0]; successes < ROUNDS || isReloading;) {
       const startMs = performance.now();
       await work().then(
         () => successes++,

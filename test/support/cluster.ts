@@ -19,12 +19,6 @@ export const UNDERSTUDY_BIN: string = fileURLToPath(
   new URL('../../packages/server/bin/understudy.mjs', import.meta.url),
 );
 
-/**
- * If this variable is set, a command reads all certificates at startup. They are needed only to download another
- * PostgreSQL version.
- */
-const OFFLINE = { NODE_EXTRA_CA_CERTS: '' };
-
 /** A cluster in a temporary directory, which is removed at the latest when this process ends. */
 export class TestCluster extends ClusterControls {
   readonly parent: string;
@@ -55,8 +49,7 @@ export class TestCluster extends ClusterControls {
   /** Starts a cluster with these settings of understudy.yaml. Nothing restarts its supervisor if that is killed. */
   static async start(settings: Readonly<Record<string, unknown>> = {}): Promise<TestCluster> {
     const temporary = await createTemporaryCluster();
-    const env = { ...process.env, ...OFFLINE };
-    const { url, apiUrl } = await temporary.start({ settings, cwd: temporary.parent, env });
+    const { url, apiUrl } = await temporary.start({ settings, cwd: temporary.parent, env: { ...process.env } });
     const cluster = new TestCluster(temporary, [Number(new URL(url).port), Number(new URL(apiUrl).port), 0]);
     cluster.#url = url;
     return cluster;
@@ -95,7 +88,7 @@ export class TestCluster extends ClusterControls {
     const all = [this.bin, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
     return run(process.execPath, all, {
       cwd: this.parent,
-      env: this.#environment(args),
+      env: { UNDERSTUDY_MEMBER_PORT: String(this.memberPort), NO_COLOR: '1' },
       timeoutMs: this.commandTimeoutMs,
     });
   }
@@ -153,11 +146,6 @@ export class TestCluster extends ClusterControls {
       spawnSync('umount', ['-l', this.data]);
     }
     await this.#temporary.remove();
-  }
-
-  #environment(args: readonly string[]): NodeJS.ProcessEnv {
-    const offline = args.includes('--postgres') ? {} : OFFLINE;
-    return { UNDERSTUDY_MEMBER_PORT: String(this.memberPort), NO_COLOR: '1', ...offline };
   }
 }
 

@@ -13,8 +13,6 @@ const FIRST = 10_088;
 const [END] = ANY_PORT_RANGE;
 /** Ports are reserved in blocks, because a cluster's members use consecutive ports. */
 const STRIDE = 8;
-/** The size of `sun_path` on Linux (unix(7)). */
-const SOCKET_PATH_BYTES = 108;
 
 const reservations: Server[] = [];
 
@@ -46,8 +44,7 @@ export async function freePort(): Promise<number> {
  */
 async function reserve(port: number): Promise<boolean> {
   if (process.platform !== 'linux') return true;
-  // Node.js 20 pads the name with zero bytes and later versions do not, so only a name of full length is equal in all.
-  const reservation = await tryListen({ path: `\0understudy-test-port-${port}`.padEnd(SOCKET_PATH_BYTES, '-') });
+  const reservation = await tryListen({ path: `\0understudy-test-port-${port}` });
   if (reservation === null) return false;
   reservations.push(reservation.unref());
   return true;

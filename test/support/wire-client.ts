@@ -123,7 +123,7 @@ export class WireClient implements FrameHandler {
   /** Returns all messages up to and including the `count`th ReadyForQuery. */
   async untilReady(count = 1): Promise<ReceivedMessage[]> {
     const all: ReceivedMessage[] = [];
-    for (let ready = 0; ready < count; ) {
+    for (let ready = 0; ready < count;) {
       const message = await this.next();
       all.push(message);
       if (message.type === 'Z') ready += 1;

@@ -149,7 +149,7 @@ function sortUnorderedRuns(frames: readonly Buffer[]): readonly Buffer[] {
     (a?.[0] === BackendMessageType.dataRow || a?.[0] === BackendMessageType.parameterStatus) && a[0] === b?.[0];
   if (!frames.some((frame, i) => isAlike(frame, frames[i + 1]))) return frames;
   const ordered: Buffer[] = [];
-  for (let i = 0; i < frames.length; ) {
+  for (let i = 0; i < frames.length;) {
     let end = i + 1;
     while (isAlike(frames[i], frames[end])) end += 1;
     ordered.push(...frames.slice(i, end).sort(Buffer.compare));

@@ -373,7 +373,7 @@ export class TwinRun {
   async #compareConnectionStates(at: number): Promise<Difference | null> {
     const pairs = [...this.#sessions];
     const isEven = (): boolean => pairs.every(([, { plain, router }]) => plain.closed === router.closed);
-    for (const end = performance.now() + CLOSE_TIMEOUT_MS; !isEven() && performance.now() < end; ) await pause(2);
+    for (const end = performance.now() + CLOSE_TIMEOUT_MS; !isEven() && performance.now() < end;) await pause(2);
     const uneven = pairs.find(([, { plain, router }]) => plain.closed !== router.closed);
     if (uneven === undefined) return null;
     const [session, sides] = uneven;

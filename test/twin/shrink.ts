@@ -48,7 +48,7 @@ async function removeUnneeded<T>(
   fails: FailurePredicate,
 ): Promise<readonly T[]> {
   let items = all;
-  for (let size = Math.ceil(items.length / 2); size >= 1 && items.length > 0; ) {
+  for (let size = Math.ceil(items.length / 2); size >= 1 && items.length > 0;) {
     const starts = Array.from({ length: Math.ceil(items.length / size) }, (_, i) => i * size);
     const without = (removed: ReadonlySet<number>): readonly T[] =>
       items.filter((_, i) => !removed.has(Math.floor(i / size) * size));
@@ -75,7 +75,7 @@ async function removeUnneeded<T>(
 
 async function shortenSteps(scenario: Scenario, fails: FailurePredicate): Promise<Scenario> {
   let shorter = scenario;
-  for (let changed = true; changed; ) {
+  for (let changed = true; changed;) {
     changed = false;
     const candidates = shorter.steps.flatMap((step, i) =>
       shorterSteps(step).map(other => ({

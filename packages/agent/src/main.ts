@@ -141,7 +141,7 @@ async function stopAgent(
     await (await agent)?.stop(timeoutMs, () => send({ kind: 'stopping' }));
   } finally {
     send({ kind: 'stopped' });
-    process.disconnect();
+    process.disconnect?.();
   }
 }
 

@@ -203,7 +203,7 @@ class ChunkUploadSink implements BackupSink {
   writeArchive(data: Buffer): boolean {
     if (this.#failure !== null) throw this.#failure;
     this.bytes += data.length;
-    for (let offset = 0; offset < data.length; ) {
+    for (let offset = 0; offset < data.length;) {
       this.#currentChunk ??= this.#freeBuffers.pop() ?? Buffer.allocUnsafeSlow(CHUNK_BYTES);
       const bytes = data.copy(this.#currentChunk, this.#currentChunkBytes, offset);
       offset += bytes;

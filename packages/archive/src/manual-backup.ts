@@ -51,7 +51,7 @@ async function waitForWalOfBackup(
   readPosition: () => Promise<ArchivedPosition | null>,
   { endLsn, endedAtMs }: BackupRecord,
 ): Promise<ArchivedPosition | null> {
-  for (let previous: ArchivedPosition | null = null; ; ) {
+  for (let previous: ArchivedPosition | null = null; ;) {
     const readChanged = async (): Promise<ArchivedPosition | null> => {
       const current = await readPosition();
       return current?.atMs === previous?.atMs && current?.lsn === previous?.lsn ? null : current;

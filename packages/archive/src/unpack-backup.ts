@@ -151,7 +151,7 @@ class ByteStreamReader {
   }
 
   async *take(bytes: number): AsyncGenerator<Buffer> {
-    for (let remaining = bytes; remaining > 0; ) {
+    for (let remaining = bytes; remaining > 0;) {
       if (this.#remainder.length === 0) {
         const next = await this.#source.next();
         if (next.done) return;

@@ -91,7 +91,7 @@ export async function findWrongCopyInBackup(
   major: number,
   signal: AbortSignal,
 ): Promise<string | null> {
-  for (let walEndLsn = 0n; ; ) {
+  for (let walEndLsn = 0n; ;) {
     const readLonger = async () => {
       const source = collectSegments(await archive.readListing(), backup, backup.timeline);
       return source.segments.length > 0 && findWalEnd(source) > walEndLsn ? source : null;

@@ -78,7 +78,7 @@ export class WalArchiveWriter {
   write(startLsn: Lsn, data: Buffer): void {
     if (startLsn !== this.receivedLsn)
       throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
-    for (let offset = 0; offset < data.length; ) {
+    for (let offset = 0; offset < data.length;) {
       const segment = this.#segment;
       const copied = data.copy(segment.content, segment.filledBytes, offset);
       offset += copied;

@@ -40,7 +40,7 @@ export class BlockWriter {
       if (this.#filledBytes > 0) await this.#flush();
       return await this.#startWrite(data);
     }
-    for (let start = 0; start < data.length; ) {
+    for (let start = 0; start < data.length;) {
       const copied = data.copy(this.#fillBuffer, this.#filledBytes, start);
       this.#filledBytes += copied;
       start += copied;
@@ -89,6 +89,6 @@ export class BlockWriter {
  * block into many calls.
  */
 async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
-  for (let writtenBytes = 0; writtenBytes < block.length; )
+  for (let writtenBytes = 0; writtenBytes < block.length;)
     writtenBytes += (await file.write(block, writtenBytes)).bytesWritten;
 }

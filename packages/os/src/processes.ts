@@ -42,7 +42,7 @@ export async function listServerProcesses(dataDirectory: string): Promise<readon
   const serverProcesses = new Map(
     allProcesses.filter(p => p.command === 'postgres' && pidsInDirectory.has(p.pid)).map(p => [p.pid, p]),
   );
-  for (let didAddProcess = true; didAddProcess; ) {
+  for (let didAddProcess = true; didAddProcess;) {
     didAddProcess = false;
     for (const candidate of allProcesses) {
       if (

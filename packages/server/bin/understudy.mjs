@@ -3,10 +3,9 @@
 import { createRequire } from 'node:module';
 import { fileURLToPath } from 'node:url';
 
-const [major, minor] = process.versions.node.split('.').map(Number);
-if (major < 20 || (major === 20 && minor < 19)) {
-  process.stderr.write(`error: Understudy needs Node.js 20.19 or later; this is ${process.versions.node}.\n`);
-  process.stderr.write('what to do: install Node.js 24 from https://nodejs.org.\n');
+if (Number.parseInt(process.versions.node, 10) < 26) {
+  process.stderr.write(`error: Understudy needs Node.js 26 or later; this is ${process.versions.node}.\n`);
+  process.stderr.write('what to do: install Node.js 26 from https://nodejs.org.\n');
   process.exit(1);
 }
 
@@ -34,19 +33,17 @@ useCompileCache();
 await require(bundle).main();
 
 /**
- * Turns on the compile cache of Node.js 22.8 and later. Its entries are executed, so it must not be where another
+ * Turns on the compile cache of Node.js. Its entries are executed, so it must not be where another
  * account can write: in /tmp, which is the default, or under sudo in the caller's home directory.
  */
 function useCompileCache() {
-  const { enableCompileCache } = require('node:module');
-  if (enableCompileCache === undefined) return;
   try {
     const parent = process.env.XDG_CACHE_HOME || `${require('node:os').homedir()}/.cache`;
     const { uid, mode } = statSync(parent);
     if (!parent.startsWith('/') || uid !== process.getuid() || (mode & 0o022) !== 0) return;
     const directory = `${parent}/understudy-compiled`;
     mkdirSync(directory, { recursive: true, mode: 0o700 });
-    enableCompileCache(directory);
+    require('node:module').enableCompileCache(directory);
   } catch {
     // The directory may be missing or read-only. The start is then only slower.
   }

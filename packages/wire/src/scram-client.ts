@@ -9,8 +9,7 @@ import { deriveScramKeys, hmac, type ScramClientKeys, sha256, xor } from './scra
  * used in pass-through authentication, where the router never sees the password.
  */
 export type ScramCredential =
-  | { readonly kind: 'password'; readonly password: string }
-  | { readonly kind: 'keys'; readonly keys: ScramClientKeys };
+  { readonly kind: 'password'; readonly password: string } | { readonly kind: 'keys'; readonly keys: ScramClientKeys };
 
 export const SCRAM_SHA_256 = 'SCRAM-SHA-256';
 export const SCRAM_SHA_256_PLUS = 'SCRAM-SHA-256-PLUS';

@@ -10,8 +10,7 @@ import { hmac, SCRAM_KEY_BYTES, type ScramClientKeys, type ScramVerifier, sha256
  * The exchange then runs in full and always fails, so that the responses do not reveal which roles exist.
  */
 export type ScramSecret =
-  | { readonly kind: 'verifier'; readonly verifier: ScramVerifier }
-  | { readonly kind: 'mock'; readonly salt: Buffer };
+  { readonly kind: 'verifier'; readonly verifier: ScramVerifier } | { readonly kind: 'mock'; readonly salt: Buffer };
 
 export type ScramOutcome =
   | {

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { BackendMessageType, backend, type FrameHandler, FrameScanner, frontend, ProtocolError } from '../src/index.ts';
 
@@ -58,8 +58,8 @@ const anyFrame = fc
   });
 
 describe('FrameScanner', () => {
-  it('finds the same frames however the stream is split', () => {
-    fc.assert(
+  it('finds the same frames however the stream is split', async () => {
+    await fc.assert(
       fc.property(
         fc.array(anyFrame, { maxLength: 12 }),
         fc.array(fc.nat(500), { maxLength: 30 }),

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { readParse } from '../../../test/support/wire-messages.ts';
 import {
@@ -15,8 +15,8 @@ const text = fc.string({ unit: 'binary' }).map(s => s.replaceAll('\0', ''));
 const name = fc.string({ unit: fc.integer({ min: 1, max: 255 }).map(c => String.fromCharCode(c)) });
 
 describe('frontend messages', () => {
-  it('reads what it writes', () => {
-    fc.assert(
+  it('reads what it writes', async () => {
+    await fc.assert(
       fc.property(text, name, name, fc.array(fc.nat()), fc.nat(), (sql, statement, portal, types, maxRows) => {
         expect(frontend.readQuery(frontend.encodeQuery(sql))).toBe(sql);
         expect(readParse(frontend.encodeParse(statement, sql, types))).toEqual({
@@ -44,8 +44,8 @@ describe('frontend messages', () => {
     );
   });
 
-  it('renames statements and leaves the rest of the message unchanged', () => {
-    fc.assert(
+  it('renames statements and leaves the rest of the message unchanged', async () => {
+    await fc.assert(
       fc.property(name, name, text, (before, after, value) => {
         const parse = frontend.encodeParse(before, value, [23]);
         expect(frontend.encodeParseWithName(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(

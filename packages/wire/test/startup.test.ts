@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { GSSENC_REQUEST } from '../../../test/support/wire-messages.ts';
 import {
@@ -46,8 +46,8 @@ describe('the startup phase', () => {
     expect(() => readStartupPacket(unterminated)).toThrow(ProtocolError);
   });
 
-  it('never crashes on random bytes', () => {
-    fc.assert(
+  it('never crashes on random bytes', async () => {
+    await fc.assert(
       fc.property(fc.uint8Array({ maxLength: 64 }), bytes => {
         try {
           readStartupPacket(Buffer.from(bytes));

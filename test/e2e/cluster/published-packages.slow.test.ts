@@ -1,11 +1,10 @@
 // Installs the published package from its one tarball into an empty project, and uses it there.
 
-import { chmodSync, copyFileSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, it, onTestFinished } from 'vitest';
-import { installNode } from '../../../scripts/node-release.mjs';
 import { freePort } from '../../support/free-port.ts';
 import { expectSuccess, type ProcessResult, run } from '../../support/program.ts';
 
@@ -72,18 +71,14 @@ test('a row survives a failover, but not a reset', async () => {
 }, 100_000);
 `;
 
-it('Jest and Vitest can use the testing API on Node.js 20 and 24', { timeout: 600_000 }, async () => {
+it('Jest and Vitest can use the testing API', { timeout: 600_000 }, async () => {
   const cwd = await install('npm', 'pg-understudy');
-  expectSuccess(await run('npm', [...INSTALL.npm, 'jest@30', 'vitest@4', 'pg@8'], { cwd }));
+  expectSuccess(await run('npm', [...INSTALL.npm, 'jest@30', 'vitest@5', 'pg@8'], { cwd }));
   const requires = "const pg = require('pg'); const { startCluster } = require('pg-understudy/testing');";
   const imports = "import pg from 'pg'; import { startCluster } from 'pg-understudy/testing';";
   writeFileSync(join(cwd, 'jest.test.js'), requires + APPLICATION_TEST);
   writeFileSync(join(cwd, 'vitest.test.mjs'), imports + APPLICATION_TEST);
-  for (const major of ['20', '24']) {
-    // PostgreSQL's account may be unable to enter the checkout.
-    const node = join(cwd, `node-${major}`);
-    copyFileSync(join(installNode(major), 'node'), node);
-    expectSuccess(await run(node, ['node_modules/.bin/jest', 'jest.test.js'], { cwd }));
-    expectSuccess(await run(node, ['node_modules/.bin/vitest', 'run', '--globals', 'vitest.test.mjs'], { cwd }));
-  }
+  expectSuccess(await run(process.execPath, ['node_modules/.bin/jest', 'jest.test.js'], { cwd }));
+  const vitest = ['node_modules/.bin/vitest', 'run', '--globals', 'vitest.test.mjs'];
+  expectSuccess(await run(process.execPath, vitest, { cwd }));
 });

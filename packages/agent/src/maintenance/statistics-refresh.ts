@@ -83,7 +83,7 @@ export async function analyzeForgottenTables(
     });
   for (const { name: database } of await query(endpoint, DATABASES_SQL)) {
     const target = { ...endpoint, database };
-    for (let afterOid: string | null = LAST_SYSTEM_OID; afterOid !== null; ) {
+    for (let afterOid: string | null = LAST_SYSTEM_OID; afterOid !== null;) {
       const tables = await query(target, buildTablesQuery(promotedAtMs, afterOid));
       for (const { name } of tables) {
         const startMs = performance.now();

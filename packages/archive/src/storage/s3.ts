@@ -43,7 +43,7 @@ export class S3Storage implements ArchiveStorage {
     return await this.#withArchiveErrors(prefix, async () => {
       const { Bucket, Key: Prefix } = this.#locate(prefix);
       const names: string[] = [];
-      for (let token: string | undefined; ; ) {
+      for (let token: string | undefined; ;) {
         const page = await this.#requester.send(client =>
           client.send(new ListObjectsV2Command({ Bucket, Prefix, ContinuationToken: token })),
         );

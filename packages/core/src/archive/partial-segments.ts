@@ -42,7 +42,7 @@ export function planPartialSegmentUpload<T extends LsnRange>(
  */
 export function findContiguousWalRanges<T extends LsnRange>(ranges: readonly T[], segmentStartLsn: Lsn): readonly T[] {
   const contiguous: T[] = [];
-  for (let lsn = segmentStartLsn; ; ) {
+  for (let lsn = segmentStartLsn; ;) {
     const next = findFurthestRange(ranges.filter(range => range.startLsn <= lsn && range.endLsn > lsn));
     if (!next) return contiguous;
     contiguous.push(next);

@@ -109,8 +109,7 @@ export type RecoveryPlanError =
   | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
 
 export type RecoveryPlanResult =
-  | { readonly ok: true; readonly plan: RecoveryPlan }
-  | { readonly ok: false; readonly error: RecoveryPlanError };
+  { readonly ok: true; readonly plan: RecoveryPlan } | { readonly ok: false; readonly error: RecoveryPlanError };
 
 /**
  * Plans the recovery to `target`. The plan consists of the newest base backup that ended at or before the target, and

@@ -18,8 +18,7 @@ export type RecoveryTarget =
   | { readonly kind: 'backup'; readonly id: string; readonly atMs: number };
 
 export type RecoveryTargetParseResult =
-  | { readonly ok: true; readonly target: RecoveryTarget }
-  | { readonly ok: false; readonly reason: string };
+  { readonly ok: true; readonly target: RecoveryTarget } | { readonly ok: false; readonly reason: string };
 
 /** Returns the offset of the machine's local time zone at the given time, in milliseconds east of UTC. */
 export type UtcOffsetLookup = (atMs: number) => number;

@@ -77,8 +77,7 @@ export interface DemotionRecord {
 export const MAX_SOURCE_HOSTS = 16;
 
 export type SourceConninfoParseResult =
-  | { readonly ok: true; readonly source: SourceConnectionSpec }
-  | { readonly ok: false; readonly reason: string };
+  { readonly ok: true; readonly source: SourceConnectionSpec } | { readonly ok: false; readonly reason: string };
 
 const TLS_MODES: readonly string[] = [
   'disable',
@@ -165,12 +164,7 @@ export function standbyClusterSlotName(cluster: string): string {
 
 /** The reason why the standby cluster currently cannot stream from a server of the source cluster. */
 export type SourceServerFaultCode =
-  | 'unreachable'
-  | 'login'
-  | 'other-cluster'
-  | 'other-version'
-  | 'settings'
-  | 'in-this-cluster';
+  'unreachable' | 'login' | 'other-cluster' | 'other-version' | 'settings' | 'in-this-cluster';
 
 /**
  * A server of the source cluster that the standby cluster currently cannot stream from. `why` is the explanation for

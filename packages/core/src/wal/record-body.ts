@@ -31,7 +31,7 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
   const blocks: RecordBody['blocks'][number][] = [];
   let relation = '';
   let offset: number = RECORD_HEADER.bytes;
-  for (let payloadBytes = 0; offset + payloadBytes < totalBytes; ) {
+  for (let payloadBytes = 0; offset + payloadBytes < totalBytes;) {
     const id = view.getUint8(offset++);
     if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
       return { blocks, data: toDataView(bytes.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4))) };

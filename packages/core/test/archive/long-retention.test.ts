@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import {
   type ArchivedBackup,
@@ -95,7 +95,7 @@ const STRETCHES = fc.array(
   { minLength: 12, maxLength: 24 },
 );
 
-it('G12: over years, failovers and restores, each kept backup can be restored, and no more is kept', () => {
+it('G12: over years, failovers and restores, each kept backup can be restored, and no more is kept', async () => {
   const property = fc.property(POLICIES, STRETCHES, (policy, stretches) => {
     const archive = new SimulatedArchive(policy);
     for (const { days, next } of stretches) {
@@ -127,7 +127,7 @@ it('G12: over years, failovers and restores, each kept backup can be restored, a
       else archive.branch(next === 'restore');
     }
   });
-  fc.assert(property, { numRuns: 10 });
+  await fc.assert(property, { numRuns: 10 });
 });
 
 const YEARS = { retentionMs: 7 * DAY_MS, backupIntervalMs: DAY_MS, periodCounts: { weekly: 0, monthly: 0, yearly: 2 } };

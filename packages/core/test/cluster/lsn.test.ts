@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { endOfLastRecord, formatLsn, lagBytes, maxLsn, minLsn, parseLsn } from '../../src/cluster/index.ts';
 
@@ -13,8 +13,8 @@ test('parses and formats LSNs as PostgreSQL does', () => {
   expect(formatLsn(0x1_00000000n)).toBe('1/0');
 });
 
-test('every LSN round-trips through its text form', () => {
-  fc.assert(
+test('every LSN round-trips through its text form', async () => {
+  await fc.assert(
     fc.property(anyLsn, lsn => {
       expect(parseLsn(formatLsn(lsn))).toBe(lsn);
     }),
@@ -40,8 +40,8 @@ test.each([
   expect(() => parseLsn(text)).toThrow(RangeError);
 });
 
-test('minLsn, maxLsn and lagBytes agree with numeric order', () => {
-  fc.assert(
+test('minLsn, maxLsn and lagBytes agree with numeric order', async () => {
+  await fc.assert(
     fc.property(anyLsn, anyLsn, (a, b) => {
       expect([minLsn(a, b), maxLsn(a, b)]).toEqual(a < b ? [a, b] : [b, a]);
       expect(lagBytes(a, b)).toBe(a > b ? Number(a - b) : 0);

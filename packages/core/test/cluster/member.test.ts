@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
   formatCascadingApplicationName,
@@ -10,9 +10,9 @@ import {
 
 const memberId = fc.stringMatching(/^[a-z][a-z0-9]{0,15}$/);
 
-test('a stream name encodes the member and the term', () => {
+test('a stream name encodes the member and the term', async () => {
   expect(formatReplicaApplicationName('n2', 7)).toBe('n2_t7');
-  fc.assert(
+  await fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), (id, term) => {
       const name = formatReplicaApplicationName(id, term);
       expect(parseReplicaApplicationName(name)).toEqual({ id, term });
@@ -23,8 +23,8 @@ test('a stream name encodes the member and the term', () => {
   );
 });
 
-test('a cascade name also encodes the upstream, and does not parse as a stream name', () => {
-  fc.assert(
+test('a cascade name also encodes the upstream, and does not parse as a stream name', async () => {
+  await fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), memberId, (id, term, upstream) => {
       const name = formatCascadingApplicationName(id, term, upstream);
       expect(parseAnyApplicationName(name)).toEqual({ id, term, upstream: { member: upstream } });

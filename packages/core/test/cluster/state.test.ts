@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
   type ClusterState,
@@ -36,7 +36,7 @@ describe('state encoding', () => {
     expect(parseClusterState(parseJsonWithLsns(stringifyWithLsns(full)))).toEqual(full);
   });
 
-  test('round-trips any plain data, including LSNs and strings that look like them', () => {
+  test('round-trips any plain data, including LSNs and strings that look like them', async () => {
     const text = fc.oneof(
       fc.string(),
       fc.constantFrom('lsn:', 'lsn:0/0', 'lsn:zz', 'text:', 'text:lsn:0/0', 'text:text:'),
@@ -56,7 +56,7 @@ describe('state encoding', () => {
         fc.dictionary(fc.stringMatching(/^[a-z]{1,5}$/), tie('any')),
       ),
     })).any;
-    fc.assert(
+    await fc.assert(
       fc.property(value, v => {
         expect(parseJsonWithLsns(stringifyWithLsns({ v }))).toEqual({ v });
       }),

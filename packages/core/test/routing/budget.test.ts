@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
   allocateConnection,
@@ -100,12 +100,12 @@ const size = fc.integer({ min: 1, max: 10 });
 const limits = fc.record({ server: size, role: size, database: size, pool: size });
 
 describe('allocateConnection', () => {
-  test('never exceeds a limit, and leaves no waiter beside a connection that it could use or replace', () => {
+  test('never exceeds a limit, and leaves no waiter beside a connection that it could use or replace', async () => {
     const events = fc.array(
       fc.tuple(fc.constantFrom('ask', 'ask-new', 'release', 'release'), fc.nat(11), fc.nat(100)),
       { minLength: 60 },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(limits, events, (max, steps) => {
         const server = new Server(max);
         return steps.every(([kind, index, ms]) => {
@@ -127,8 +127,8 @@ describe('allocateConnection', () => {
     );
   });
 
-  test('starves no queue, however long the others are', () => {
-    fc.assert(
+  test('starves no queue, however long the others are', async () => {
+    await fc.assert(
       fc.property(limits, fc.uniqueArray(fc.nat(11), { minLength: 2 }), (max, indexes) => {
         const server = new Server(max);
         for (const index of indexes) server.ask(index, 1_000);
@@ -165,11 +165,11 @@ describe('decideRouterShare', () => {
     ['no idle connections that the other needs', claim(136, 136, 4), claim(24, 24, 500), 24],
   ])('a router gets %s', (_, own, other, share) => expect(decideRouterShare(160, own, [other])).toBe(share));
 
-  test('routers that decide from the same claims stay within the limit', () => {
+  test('routers that decide from the same claims stay within the limit', async () => {
     const claims = fc.array(fc.record({ claimed: fc.nat(99), held: fc.nat(99), wanted: fc.nat(300) }), {
       minLength: 1,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.nat(300),
         claims,

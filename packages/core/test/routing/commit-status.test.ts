@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { XidBoundaryHistory } from '../../src/routing/index.ts';
 import { topologyWithTimelines } from './timeline-fixtures.ts';
@@ -104,8 +104,8 @@ const STEPS: fc.Arbitrary<Step[]> = fc.array(
   { maxLength: 40, size: 'max' },
 );
 
-test('the status of an in-doubt commit is resolved correctly across any number of failovers', () => {
-  fc.assert(
+test('the status of an in-doubt commit is resolved correctly across any number of failovers', async () => {
+  await fc.assert(
     fc.property(STEPS, steps => void expect(findWrongStatuses(steps, 'none')).toEqual([])),
     { seed: 7, numRuns: 3_000 },
   );
@@ -113,11 +113,11 @@ test('the status of an in-doubt commit is resolved correctly across any number o
 
 test.each(['no boundary', 'boundary taken too late', 'boundary of the last failover only'] as const)(
   'the model detects a deliberate bug: %s',
-  fault => {
-    const seen = fc.check(
+  async fault => {
+    const search = fc.assert(
       fc.property(STEPS, steps => findWrongStatuses(steps, fault).length === 0),
       { seed: 7, numRuns: 3_000 },
     );
-    expect(seen.failed).toBe(true);
+    await expect(search).rejects.toThrow('Property failed');
   },
 );

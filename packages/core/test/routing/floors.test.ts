@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import {
   formatConsistencyToken,
@@ -67,8 +67,8 @@ describe('a floor across failovers', () => {
 
   const floors = fc.record({ timeline: fc.integer({ min: 1, max: 3 }), lsn: fc.bigInt({ min: 0n, max: 3000n }) });
 
-  it('merges to a floor that is satisfied exactly when both floors are', () => {
-    fc.assert(
+  it('merges to a floor that is satisfied exactly when both floors are', async () => {
+    await fc.assert(
       fc.property(floors, floors, floors, (a, b, position) => {
         const merged = mergeLsnFloors(a, b, THIRD_TIMELINE);
         const both =
@@ -80,8 +80,8 @@ describe('a floor across failovers', () => {
     );
   });
 
-  it('is satisfied by any server that satisfies a higher floor', () => {
-    fc.assert(
+  it('is satisfied by any server that satisfies a higher floor', async () => {
+    await fc.assert(
       fc.property(floors, floors, fc.bigInt({ min: 0n, max: 500n }), (floor, position, more) => {
         const higher: LsnFloor = { timeline: floor.timeline, lsn: floor.lsn + more };
         if (floor.lsn > 0n && hasReachedLsnFloor(position, higher, THIRD_TIMELINE))

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { WaitQueue } from '../../src/routing/index.ts';
 
@@ -36,9 +36,9 @@ describe('WaitQueue', () => {
     expect(list.nextDeadlineMs()).toBeNull();
   });
 
-  it('agrees with a sorted list under any sequence of steps', () => {
+  it('agrees with a sorted list under any sequence of steps', async () => {
     const step = fc.record({ key: fc.bigInt({ min: 0n, max: 20n }), act: fc.constantFrom('add', 'add', 'advance') });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(step, { maxLength: 40 }), steps => {
         const list = new WaitQueue<bigint, number>(100);
         let model: { key: bigint; value: number }[] = [];

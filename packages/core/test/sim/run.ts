@@ -119,7 +119,7 @@ export function runSeed(seed: number, mutation: Mutation = NO_MUTATION, trace = 
 export function shrinkScenario(seed: number, mutation: Mutation = NO_MUTATION): SimScenario {
   let scenario = generateScenario(seed);
   const { code } = runScenario(scenario, mutation).violation ?? { code: null };
-  for (let i = 0; i < scenario.faults.length; ) {
+  for (let i = 0; i < scenario.faults.length;) {
     const fewer = { ...scenario, faults: scenario.faults.toSpliced(i, 1) };
     if (runScenario(fewer, mutation).violation?.code === code) scenario = fewer;
     else i++;

@@ -56,7 +56,7 @@ function layOut(records: readonly Buffer[], segments: number): readonly Buffer[]
     if (at % PAGE_BYTES === 0) enter(0);
     const each = link(unlinked, previousLsn);
     previousLsn = START + BigInt(at);
-    for (let done = 0; done < each.length && at < wal.length; ) {
+    for (let done = 0; done < each.length && at < wal.length;) {
       if (at % PAGE_BYTES === 0) enter(each.length - done);
       const part = each.subarray(done, done + PAGE_BYTES - (at % PAGE_BYTES));
       part.copy(wal, at);

@@ -28,7 +28,7 @@ function* walk(
   const names = toAbsolutePath(path).split('/').slice(1);
   // An account owns the directories of its processes, but cannot write there.
   if (names[0] === 'proc') return null;
-  for (let directory = '/', links = 0; names.length > 0; ) {
+  for (let directory = '/', links = 0; names.length > 0;) {
     const current = join(directory, names.shift()!);
     const entry = yield current;
     if (entry === null) return null;

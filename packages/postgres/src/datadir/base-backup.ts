@@ -260,7 +260,7 @@ class BlockBatcher {
 
   #append(data: Buffer): boolean {
     let hasCapacity = true;
-    for (let offset = 0; offset < data.length; ) {
+    for (let offset = 0; offset < data.length;) {
       const copied = data.copy(this.#block, this.#bytes, offset);
       offset += copied;
       this.#bytes += copied;

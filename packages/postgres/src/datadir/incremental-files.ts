@@ -88,7 +88,7 @@ async function copyBlocks(
     while (end - first < MAX_RUN_BLOCKS && blockNumbers[end] === blockNumbers[end - 1]! + 1) end += 1;
     const run = await readAt(incrementalFile, dataOffset + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
     const position = blockNumbers[first]! * BLOCK_BYTES;
-    for (let writtenBytes = 0; writtenBytes < run.length; )
+    for (let writtenBytes = 0; writtenBytes < run.length;)
       writtenBytes += (await fullFile.write(run, writtenBytes, run.length - writtenBytes, position + writtenBytes))
         .bytesWritten;
   }

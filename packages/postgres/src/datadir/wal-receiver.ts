@@ -70,7 +70,7 @@ export class BackupWalReceiver implements WalSink {
     for (const path of [walDirectory, join(walDirectory, 'archive_status')]) await makePrivateDirectory(account, path);
     try {
       // A source that is a replica may change its timeline during the backup.
-      for (let next = start; ; ) next = await this.#receiveTimeline(next, AbortSignal.any([signal, this.#stop.signal]));
+      for (let next = start; ;) next = await this.#receiveTimeline(next, AbortSignal.any([signal, this.#stop.signal]));
     } catch (error) {
       if (!this.#stop.signal.aborted) throw error;
       this.#storeSegment();
@@ -90,7 +90,7 @@ export class BackupWalReceiver implements WalSink {
     if (startLsn !== this.#receivedLsn)
       throw new RangeError(`WAL of ${startLsn} came where ${this.#receivedLsn} was due`);
     this.#failedAtMs = null;
-    for (let offset = 0; offset < data.length; ) {
+    for (let offset = 0; offset < data.length;) {
       this.#segment ??= Buffer.alloc(segmentBytes);
       const filledBytes = Number(this.#receivedLsn % BigInt(segmentBytes));
       const copied = data.copy(this.#segment, filledBytes, offset);

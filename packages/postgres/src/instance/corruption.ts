@@ -226,7 +226,7 @@ export class CorruptionScan {
    * Checks about `pages` more pages of the current pass. Most files are small, so this usually covers several files.
    */
   async #continuePass(pages: number): Promise<DataCorruption | null> {
-    for (let remaining = pages; remaining > 0 && this.#remainingFiles.length > 0; ) {
+    for (let remaining = pages; remaining > 0 && this.#remainingFiles.length > 0;) {
       const from = this.#nextPage;
       const { corruption, nextPage, pagesChecked } = await verifyPageChecksums(
         this.#options.dataDirectory,

@@ -225,7 +225,7 @@ async function advanceInDatabase(
   { scope, timeoutMs, observer }: AdvanceOptions,
   omit: (description: string) => void,
 ): Promise<void> {
-  for (let afterOid = '0'; ; ) {
+  for (let afterOid = '0'; ;) {
     // The server gives up first, because a backend that waits for a lock would not notice the closed connection.
     const xid = query(buildBeginQuery(Math.ceil(timeoutMs / 2))).then(rows => BigInt(getFirstRow(rows)['xid']!));
     observer?.onTransaction(xid);

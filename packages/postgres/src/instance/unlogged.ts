@@ -84,7 +84,7 @@ export async function setRelationPersistence(
     const alterRelations = async (connection: Connection): Promise<void> => {
       await connection.query(ALTER_SESSION_SQL);
       let remaining = relations.filter(relation => relation.database === database);
-      for (let previousCount = remaining.length + 1; remaining.length < previousCount && remaining.length > 0; ) {
+      for (let previousCount = remaining.length + 1; remaining.length < previousCount && remaining.length > 0;) {
         previousCount = remaining.length;
         const failed: UnloggedRelation[] = [];
         for (const relation of remaining) {

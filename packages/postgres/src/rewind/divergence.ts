@@ -119,7 +119,7 @@ export async function findCheckpointBefore(
   { checkpointLsn }: ControlFile,
   forkLsn: Lsn,
 ): Promise<WalRecord> {
-  for (let lsn = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
+  for (let lsn = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ;) {
     const record = (await wal.readRecords(lsn).next()).value ?? null;
     if (record === null || record.previousLsn >= lsn)
       throw rewindImpossibleError(`its WAL at ${formatLsn(lsn)} is gone`);

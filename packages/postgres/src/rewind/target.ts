@@ -75,7 +75,7 @@ async function writeChunks(target: RewindTarget, path: string, chunks: readonly 
   await withFile(target, path, file =>
     forEachConcurrently(contents, async ({ offset, content }) => {
       // A nearly full disk may cause a short write.
-      for (let writtenBytes = 0; writtenBytes < content.length; )
+      for (let writtenBytes = 0; writtenBytes < content.length;)
         writtenBytes += (await file.write(content, writtenBytes, content.length - writtenBytes, offset + writtenBytes))
           .bytesWritten;
     }),

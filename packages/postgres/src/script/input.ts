@@ -44,7 +44,7 @@ export class ScriptInput {
 
   /** Reads until a whole line is buffered. Returns false if nothing is left. */
   async #bufferLine(): Promise<boolean> {
-    for (let newest = this.#unread; !newest.includes('\n'); ) {
+    for (let newest = this.#unread; !newest.includes('\n');) {
       const chunk = await this.#chunks.next();
       if (chunk.done) break;
       newest = chunk.value.toString('latin1');

@@ -34,7 +34,7 @@ export class StatementSplitter {
   /** Yields the items that end in this line. Throws ScriptError if a statement is too long. */
   *scanLine(line: string): Generator<ScriptItem> {
     let start = 0;
-    for (let at = 0; at < line.length; ) {
+    for (let at = 0; at < line.length;) {
       if (this.#openQuote !== null) at = this.#skipQuoted(line, at, this.#openQuote);
       else if (this.#commentDepth > 0) at = this.#skipComment(line, at);
       else {

@@ -31,7 +31,7 @@ class Wal {
     bytes.writeUInt16LE(10 << 8, 16);
     bytes.writeUInt32LE(crc32c(bytes.subarray(0, 20), crc32c(bytes.subarray(24))), 20);
     const start = this.lsn;
-    for (let done = 0; done < bytes.length; ) {
+    for (let done = 0; done < bytes.length;) {
       if (this.#at % PAGE_BYTES === 0) {
         if (done >= lostFrom) return this.#page(OVERWRITES_RECORD, 0);
         this.#page(CONTINUES, bytes.length - done);

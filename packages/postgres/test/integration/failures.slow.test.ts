@@ -241,7 +241,7 @@ async function startCorruptingRelay(member: TestMember, mark: string): Promise<C
     for (const socket of [client, upstream]) sockets.add(socket.on('error', () => undefined));
     client.pipe(upstream);
     upstream.on('end', () => client.end());
-    upstream.on('data', chunk => {
+    upstream.on('data', (chunk: Buffer) => {
       for (let at = chunk.indexOf(mark); at >= 0; at = chunk.indexOf(mark, at + 1)) {
         chunk[at] = 'U'.charCodeAt(0);
         count += 1;

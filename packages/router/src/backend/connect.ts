@@ -47,7 +47,7 @@ async function logInOnce(options: BackendConnectOptions, usesTls: boolean): Prom
     // An error also ends the input, and is thrown there.
     socket.on('error', () => undefined).write(encodeStartupMessage(options.parameters));
     const login = new BackendLogin(options.credential, getRequiredChannelBinding(socket, options.tls, options.address));
-    for (let input: Buffer = Buffer.alloc(0); ; ) {
+    for (let input: Buffer = Buffer.alloc(0); ;) {
       const size = input.length < FRAME_HEADER_BYTES ? FRAME_HEADER_BYTES : readFrameSize(input, 0);
       if (size > MAX_LOGIN_MESSAGE_BYTES) throw new ProtocolError(`a message of ${size} bytes during the login`);
       if (input.length < size) {

@@ -50,14 +50,10 @@ export const isLoginRevoked = (error: unknown): boolean =>
  * a certificate: the server must then recognize the router by its certificate or by the Unix socket.
  */
 export type BackendCredential =
-  | ScramCredential
-  | { readonly kind: 'md5'; readonly hash: string }
-  | { readonly kind: 'none' };
+  ScramCredential | { readonly kind: 'md5'; readonly hash: string } | { readonly kind: 'none' };
 
 export type LoginStep =
-  | { readonly kind: 'send'; readonly bytes: Buffer }
-  | { readonly kind: 'wait' }
-  | { readonly kind: 'ready' };
+  { readonly kind: 'send'; readonly bytes: Buffer } | { readonly kind: 'wait' } | { readonly kind: 'ready' };
 
 const WAIT: LoginStep = { kind: 'wait' };
 

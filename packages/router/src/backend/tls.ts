@@ -45,8 +45,7 @@ export interface LibpqTls {
 
 /** TLS for all of a router's servers. The keys of `byAddress` are `host:port`. */
 export type BackendTls =
-  | BackendTlsCredentials
-  | { readonly byAddress: Readonly<Record<string, LibpqTls>>; readonly otherwise: LibpqTls };
+  BackendTlsCredentials | { readonly byAddress: Readonly<Record<string, LibpqTls>>; readonly otherwise: LibpqTls };
 
 const [SSL_ACCEPTED, SSL_DECLINED] = [0x53, 0x4e];
 /** Cached, because creating a context parses the certificates. */

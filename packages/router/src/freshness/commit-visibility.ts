@@ -20,9 +20,7 @@ import { AWAIT_COMMITS, ShownCommits, selectHiddenCommits } from './shown-commit
 
 /** `no-primary` means that the caller must wait for a primary and ask again. */
 export type VisibilityOutcome =
-  | { readonly kind: 'visible' }
-  | { readonly kind: 'no-primary' }
-  | { readonly kind: 'failed'; readonly reason: string };
+  { readonly kind: 'visible' } | { readonly kind: 'no-primary' } | { readonly kind: 'failed'; readonly reason: string };
 
 /** The longest wait for one answer of a replica. */
 const REPLICA_TIMEOUT_MS = 500;

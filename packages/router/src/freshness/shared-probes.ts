@@ -3,8 +3,6 @@
 // The probes of all workers are numbered before they are sent. A worker that needs a probe takes the result of any with
 // a number that had not been given out yet, because that probe was sent after the worker's reads began.
 
-/// <reference lib="es2024.sharedmemory" />
-
 import type { PrimaryPositions } from '@understudy/core/routing';
 
 /** The memory begins with the number of the last probe sent, and with that of the last answered and its worker. */

@@ -91,7 +91,7 @@ const SHAREABLE_MESSAGE_TYPES: ReadonlySet<number> = new Set([
  * a message that concerns only its own client, such as an error.
  */
 export function findShareableResponse(output: Buffer): Buffer | null {
-  for (let at = 0; at + FRAME_HEADER_BYTES <= output.length; ) {
+  for (let at = 0; at + FRAME_HEADER_BYTES <= output.length;) {
     const type = output[at] as number;
     at += 1 + output.readUInt32BE(at + 1);
     if (type === BackendMessageType.readyForQuery) return at <= output.length ? output.subarray(0, at) : null;

@@ -15,14 +15,7 @@ import type { SessionState } from './session-state.ts';
  * request that only closes statements. `SELECT 1` is the tag of `SELECT pg_advisory_unlock_all()`.
  */
 export type LocalCommand =
-  | ''
-  | 'DEALLOCATE'
-  | 'DEALLOCATE ALL'
-  | 'DISCARD ALL'
-  | 'RESET'
-  | 'CLOSE CURSOR ALL'
-  | 'UNLISTEN'
-  | 'SELECT 1';
+  '' | 'DEALLOCATE' | 'DEALLOCATE ALL' | 'DISCARD ALL' | 'RESET' | 'CLOSE CURSOR ALL' | 'UNLISTEN' | 'SELECT 1';
 
 /**
  * Returns the request's commands if each of its statements is one, or null if it needs a server. `hasDedicatedBackend`

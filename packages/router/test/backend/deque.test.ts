@@ -1,9 +1,9 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { Deque } from '../../src/backend/deque.ts';
 
 describe('Deque', () => {
-  it('behaves as an array does', () => {
+  it('behaves as an array does', async () => {
     const commands = fc.array(
       fc.oneof(
         fc.record({ push: fc.nat() }),
@@ -16,7 +16,7 @@ describe('Deque', () => {
         size: 'max',
       },
     );
-    fc.assert(
+    await fc.assert(
       fc.property(commands, list => {
         const deque = new Deque<number>();
         const model: number[] = [];

@@ -1,5 +1,5 @@
 import { ProtocolError } from '@understudy/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { PendingResponses, ResponseKind } from '../../src/backend/pending-responses.ts';
 
@@ -97,13 +97,13 @@ describe('PendingResponses', () => {
     expect(() => take(expecting('execute', 'sync'), 'G')).toThrow(ProtocolError);
   });
 
-  it('throws only ProtocolError and never grows, for any sequence of messages', () => {
+  it('throws only ProtocolError and never grows, for any sequence of messages', async () => {
     const kinds = fc.array(
       fc.constantFrom<keyof typeof ResponseKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'),
       { maxLength: 8 },
     );
     const letters = fc.string({ unit: fc.constantFrom(...'123CDEGHITZcdnst'), maxLength: 20 });
-    fc.assert(
+    await fc.assert(
       fc.property(kinds, letters, (pending, responses) => {
         const queue = expecting(...pending);
         let size = queue.size;

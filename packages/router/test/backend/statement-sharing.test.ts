@@ -1,6 +1,6 @@
 import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlClassifier } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { readParse } from '../../../../test/support/wire-messages.ts';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
@@ -285,7 +285,7 @@ describe('descriptions', () => {
     ]);
   });
 
-  it('equal a new analysis, whichever requests were described before', () => {
+  it('equal a new analysis, whichever requests were described before', async () => {
     const message = fc.constantFrom(
       ...['', '', 'p'].flatMap(name => [
         ...['1', 'now'].map(value => encodeBind(name, '', [value])),
@@ -304,7 +304,7 @@ describe('descriptions', () => {
         expect(describeRequest(request)).toEqual(analyzeRequest(request));
       }
     };
-    fc.assert(fc.property(sql, requests, check), { seed: 1, numRuns: 300 });
+    await fc.assert(fc.property(sql, requests, check), { seed: 1, numRuns: 300 });
   });
 
   it('of a batch whose messages were freed do not rest on the remaining ones', () => {

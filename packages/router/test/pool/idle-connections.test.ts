@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { IdleConnections } from '../../src/pool/idle-connections.ts';
 
@@ -44,7 +44,7 @@ test("a session's connection is not its own while it is busy, unacceptable or ha
   expect(idle.findOwn(ANY, session)).toBeUndefined();
 });
 
-test('the choice is that of a full ranking, while connections come and go and sessions end', () => {
+test('the choice is that of a full ranking, while connections come and go and sessions end', async () => {
   const step = fc.tuple(
     fc.constantFrom('add', 'add', 'add', 'end', 'unowned', 'owned'),
     fc.nat(9),
@@ -72,5 +72,5 @@ test('the choice is that of a full ranking, while connections come and go and se
       }
     }
   });
-  fc.assert(property, { seed: 1, numRuns: 300 });
+  await fc.assert(property, { seed: 1, numRuns: 300 });
 });

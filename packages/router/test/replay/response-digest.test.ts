@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { ResponseDigest } from '../../src/replay/response-digest.ts';
 
@@ -19,8 +19,8 @@ function digestOf(rows: readonly Buffer[], cuts: readonly number[]): string {
 const ROW = fc.uint8Array({ minLength: 1, maxLength: 12 }).map(bytes => Buffer.from(bytes));
 const CUTS = fc.array(fc.integer({ min: 1, max: 30 }), { minLength: 1, maxLength: 5 });
 
-test('a digest does not depend on how the bytes were split, but does depend on row order', () => {
-  fc.assert(
+test('a digest does not depend on how the bytes were split, but does depend on row order', async () => {
+  await fc.assert(
     fc.property(fc.array(ROW, { minLength: 2, maxLength: 20 }), fc.nat(), CUTS, CUTS, (rows, at, some, others) => {
       expect(digestOf(rows, some)).toBe(digestOf(rows, others));
       const moved = [...rows.slice(1 + (at % (rows.length - 1))), ...rows.slice(0, 1 + (at % (rows.length - 1)))];

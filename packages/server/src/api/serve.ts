@@ -1,7 +1,7 @@
 // Runs the HTTP API on a port, with or without TLS.
 
 import { createServer, type RequestListener, type Server } from 'node:http';
-import { createServer as createTlsServer, type Server as TlsServer } from 'node:https';
+import { createServer as createTlsServer, Server as TlsServer } from 'node:https';
 import type { AddressInfo, Socket } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
@@ -70,7 +70,7 @@ export async function serveApi(
     host: address.host,
     port: (server.address() as AddressInfo).port,
     replaceCertificate: next => {
-      if ('setSecureContext' in server) server.setSecureContext({ ...next });
+      if (server instanceof TlsServer) server.setSecureContext({ ...next });
     },
     close: () => close(server, sockets),
   };

@@ -63,8 +63,7 @@ const schema: z.ZodType<MarkerFileContent> = z.strictObject({
 const NEW_MEMBER_DISK_BYTES = 150 * 1024 * 1024;
 
 export type ClusterDirectoryStatus =
-  | { readonly kind: 'new' }
-  | { readonly kind: 'ours'; readonly marker: MarkerFileContent };
+  { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: MarkerFileContent };
 
 /**
  * Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing.

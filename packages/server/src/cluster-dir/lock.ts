@@ -51,7 +51,7 @@ async function takeOverStaleLock(path: string, tempPath: string): Promise<boolea
   const staleContent = await readOrNull(path);
   if (staleContent === null || parseLivePid(staleContent) !== null) return false;
   const claimPaths: string[] = [];
-  for (let deadHolder = staleContent; claimPaths.length < MAX_ATTEMPTS; ) {
+  for (let deadHolder = staleContent; claimPaths.length < MAX_ATTEMPTS;) {
     const claimPath = `${path}.after.${deadHolder.trim().replace(/\D+/g, '-')}`;
     claimPaths.push(claimPath);
     if (await tryLink(tempPath, claimPath))

@@ -7,16 +7,7 @@ import type { MemberId } from '@understudy/core/cluster';
  * replicates from its source server until the cutover.
  */
 export type ClusterStartupStep =
-  | 'install'
-  | 'release-check'
-  | 'restore'
-  | 'follow'
-  | 'initdb'
-  | 'start'
-  | 'clone'
-  | 'ready'
-  | 'router'
-  | 'api';
+  'install' | 'release-check' | 'restore' | 'follow' | 'initdb' | 'start' | 'clone' | 'ready' | 'router' | 'api';
 
 /**
  * A progress update for the command that is waiting for the cluster. It holds only plain data, because it may be sent

@@ -105,7 +105,7 @@ export async function findOrInstallPostgres(
     const account = await choosePostgresOsAccount();
     const [first, ...fallbacks] = await listBinarySources(settings);
     let firstUnfit: UnfitInstallationError | undefined;
-    for (let source = first; ; ) {
+    for (let source = first; ;) {
       let provider: PostgresProvider | null = null;
       try {
         provider = await prepareBinaries(source, settings, account, report);

@@ -131,7 +131,7 @@ async function planRecoveryWaitingForWal(
   target: RecoveryTarget,
   backupId: string | undefined,
 ): Promise<RecoveryPlanResult> {
-  for (const deadlineAtMs = performance.now() + ARCHIVE_WAIT_MS; ; ) {
+  for (const deadlineAtMs = performance.now() + ARCHIVE_WAIT_MS; ;) {
     const result = await archive.planRecovery(target, backupId);
     const targetAgeMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
     if (

@@ -31,7 +31,7 @@ export async function logAlarms(proxy: ProxyProcess, log: Logger, ended: AbortSi
 
 /** Runs until `ended` is aborted. */
 export async function logReads(proxy: ProxyProcess, log: Logger, ended: AbortSignal): Promise<void> {
-  for (let loggedShare: number | null = null; !ended.aborted; ) {
+  for (let loggedShare: number | null = null; !ended.aborted;) {
     await sleep(SHARE_INTERVAL_MS, ended);
     const routes = !ended.aborted && proxy.status().traffic?.readRoutes;
     if (!routes) continue;

@@ -30,8 +30,6 @@ export async function createTemporaryCluster(): Promise<TemporaryCluster> {
     // In a session of its own, the guardian survives a signal to the test's process group.
     detached: true,
     execArgv: [],
-    // Node.js 20 starts slowly with this variable. The supervisor gets it from the request.
-    env: { ...process.env, NODE_EXTRA_CA_CERTS: undefined },
     stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
   });
   const ended = new Promise<string | null>(resolve => {

@@ -112,7 +112,7 @@ export class OverloadFilter {
       ...[...operators].flatMap(([name, shapes]) => index.operators.named(name).map(to => ({ to, shapes }))),
     ];
     // The result of one call can be the argument of another.
-    for (let hasGrown = true; hasGrown; ) {
+    for (let hasGrown = true; hasGrown;) {
       hasGrown = false;
       for (const { to, shapes } of uses) {
         if (getResults(to).every(id => reached.has(id)) || !this.mayAccept(to.id, shapes)) continue;

@@ -78,7 +78,7 @@ const quote = (name: string): string => `"${name.replaceAll('"', '""')}"`;
  */
 export function* scanQuery(sql: Uint8Array, stepBytes: number): Generator<void, ScannedQuery | null> {
   const scanner = new NameScanner(sql);
-  for (let at = 0; at < sql.length && scanner.isBounded; ) {
+  for (let at = 0; at < sql.length && scanner.isBounded;) {
     if (at > 0) yield;
     at = forEachToken(sql, sql.length, scanner.onToken, at, Math.min(at + stepBytes, sql.length));
   }

@@ -42,7 +42,7 @@ const HINT_PREFIX = 'understudy:';
 /** Returns the contents of the comments before the first token, joined by spaces. */
 function extractLeadingComments(sql: string): string {
   const contents: string[] = [];
-  for (let at = 0; ; ) {
+  for (let at = 0; ;) {
     while (at < sql.length && ' \t\n\r\f\v'.includes(sql.charAt(at))) at++;
     const opening = sql.slice(at, at + 2);
     if (opening !== '--' && opening !== '/*') return contents.join(' ');

@@ -42,7 +42,7 @@ export function* splitStatements(sql: Uint8Array, stepBytes: number): Generator<
       span = null;
     }
   };
-  for (let at = 0; at < sql.length; ) {
+  for (let at = 0; at < sql.length;) {
     at = forEachToken(sql, sql.length, onToken, at, Math.min(at + stepBytes, sql.length));
     yield spans.splice(0);
   }

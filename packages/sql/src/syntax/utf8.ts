@@ -54,7 +54,7 @@ export function decodeUtf8(bytes: Uint8Array, start: number, end: number): strin
     return String.fromCharCode.apply(null, bytes.subarray(start, end) as unknown as number[]);
   const chunks: string[] = [];
   let codePoints: number[] = [];
-  for (let at = start; at < end; ) {
+  for (let at = start; at < end;) {
     const leadByte = bytes[at] as number;
     const length =
       leadByte < 0x80

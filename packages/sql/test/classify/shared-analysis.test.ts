@@ -1,7 +1,7 @@
 // Texts that route alike share one analysis. These tests compare what the cache returns with a fresh analysis of the
 // text itself, which has neither placeholders nor folded lists.
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { byTier } from '../../../../test/support/tier.ts';
 import { buildParsedQuery } from '../../src/classify/build-parsed-query.ts';
@@ -120,11 +120,11 @@ const command = oneOf(
 const statement = oneOf(dml, command);
 
 describe('a cached analysis', () => {
-  it('equals a fresh one, whichever texts came before', () => {
+  it('equals a fresh one, whichever texts came before', async () => {
     const classifier = new SqlClassifier({ parser, facts, overrides: OVERRIDES });
     let validCount = 0;
     const numRuns = byTier({ quick: 300, full: 3_000 });
-    fc.assert(
+    await fc.assert(
       fc.property(
         oneOf(statement, statement, list(oneOf(command, command, statement), '; ')),
         fc.boolean(),
@@ -218,8 +218,8 @@ describe('texts that differ only in their data', () => {
     ['its use', 1, sql`FETCH FORWARD ${id} FROM "c_${id}"; CLOSE c${id}`],
     ['DEALLOCATE', 1, sql`DEALLOCATE pdo_stmt_${id}`],
     ['SET', 1, sql`SET app.user_id = '${id}'; SET LOCAL lock_timeout TO ${fc.nat(9999).map(String)}`],
-  ])('%s: at most %i fingerprints', (_, limit, text) => {
-    const fingerprints = new Set(fc.sample(text, { seed: 1, numRuns: 50 }).map(fingerprintSql));
+  ])('%s: at most %i fingerprints', async (_, limit, text) => {
+    const fingerprints = new Set((await fc.sample(text, { seed: 1, numRuns: 50 })).map(fingerprintSql));
     expect([...fingerprints].slice(limit)).toEqual([]);
   });
 });

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { beforeAll, describe, expect, it } from 'vitest';
 import { byTier } from '../../../../test/support/tier.ts';
 import { buildParsedQuery } from '../../src/classify/build-parsed-query.ts';
@@ -129,11 +129,11 @@ describe('fingerprintSql', () => {
     expect(canScanSqlBytes('UTF8', 'off')).toBe(false);
   });
 
-  it('accepts arbitrary bytes', () => {
+  it('accepts arbitrary bytes', async () => {
     const soup = fc
       .array(fc.constantFrom(...`'"$-/*;()[],.:\\abeExXuU&nN019_ \n\u00ff{}`), { maxLength: 60 })
       .map(chars => chars.join(''));
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.oneof(soup, fc.uint8Array({ maxLength: 80 }), fc.string({ unit: 'binary', maxLength: 40 })),
         text => {
@@ -215,8 +215,8 @@ describe('fingerprinting preserves classification', () => {
       );
   });
 
-  it('gives all variants of a template the same fingerprint and classification', () => {
-    fc.assert(
+  it('gives all variants of a template the same fingerprint and classification', async () => {
+    await fc.assert(
       fc.property(fc.constantFrom(...TEMPLATES), VARIANT, VARIANT, (template, one, other) => {
         const [a, b] = [fill(template, one), fill(template, other)];
         expect(fingerprintSql(a)).toBe(fingerprintSql(b));
@@ -229,7 +229,7 @@ describe('fingerprinting preserves classification', () => {
     );
   });
 
-  it('classifies any valid combination of fragments like its fingerprint', () => {
+  it('classifies any valid combination of fragments like its fingerprint', async () => {
     const pieces = [
       ...TABLE.filter(sql => sql.length < 60),
       'select',
@@ -252,7 +252,7 @@ describe('fingerprinting preserves classification', () => {
       '$1',
       '--x\n',
     ];
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(fc.constantFrom(...pieces), { minLength: 1, maxLength: 5 }),
         fc.constantFrom(' ', '', '\n', ', ', '; ', ' union '),

@@ -356,7 +356,7 @@ export class EtcdStore implements Store {
   }
 
   async #sendBroadcasts(from: string): Promise<void> {
-    for (let retries = 0; !this.#closed && this.#queuedBroadcasts.length > 0; ) {
+    for (let retries = 0; !this.#closed && this.#queuedBroadcasts.length > 0;) {
       const sent = [...this.#queuedBroadcasts];
       try {
         await this.#putCoalesced(`news/${from}`, sent);

@@ -266,7 +266,7 @@ function asRestarted(member: RollingRestartMember): RollingRestartMember {
  */
 export function planRestartSteps(view: RollingRestartView): readonly RestartStep[] {
   const steps: RestartStep[] = [];
-  for (let current = view; steps.length <= 2 * view.members.length; ) {
+  for (let current = view; steps.length <= 2 * view.members.length;) {
     const step = nextRestartStep(current);
     steps.push(step);
     if (step.kind !== 'restart' && step.kind !== 'switchover') break;

@@ -35,13 +35,7 @@ export interface TakeoverConsent {
 }
 
 export type TakeoverObjection =
-  | 'writers'
-  | 'unreadable'
-  | 'failing-over'
-  | 'ran-unfollowed'
-  | 'lacks-wal'
-  | 'no-end'
-  | 'unconfirmed';
+  'writers' | 'unreadable' | 'failing-over' | 'ran-unfollowed' | 'lacks-wal' | 'no-end' | 'unconfirmed';
 
 export type TakeoverVerdict =
   /** `basis` is the end up to which the copy has everything, or the risk that the operator has accepted instead. */

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { MemberReport } from '../../../src/cluster/index.ts';
 import {
@@ -170,13 +170,13 @@ describe('nextRestartStep', () => {
     ).toMatchObject({ kind: 'refused' });
   });
 
-  it('resumes after any step, restarts each due server once, and never violates the quorum or the limits', () => {
+  it('resumes after any step, restarts each due server once, and never violates the quorum or the limits', async () => {
     const member = fc.record({
       needsRestart: fc.boolean(),
       running: fc.constantFrom(200, 300),
       configured: fc.constantFrom(100, 200, 300),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(member, { minLength: 3, maxLength: 6 }), fc.constantFrom(1, 2), (drawn, acks) => {
         const highest = Math.max(...drawn.map(({ running }) => running));
         const members = drawn.map((each, i) =>

@@ -99,7 +99,7 @@ export class SimulatedRouter {
   }
 
   *sleep(ms: number): Thread {
-    for (const untilMs = this.nowMs + ms; this.nowMs < untilMs; ) yield;
+    for (const untilMs = this.nowMs + ms; this.nowMs < untilMs;) yield;
   }
 
   /** Runs `body` in a transaction whose first statement is `kind`. */

@@ -148,7 +148,7 @@ export class SyncMonitor {
   /** Compares the rows after a restart of the source. Returns the tables that were written to meanwhile, or null. */
   async #compareRows(signal: AbortSignal): Promise<string | null> {
     const results: RowComparison[] = [];
-    for (let startedAt: string | undefined; startedAt !== this.#startedAt; ) {
+    for (let startedAt: string | undefined; startedAt !== this.#startedAt;) {
       startedAt = this.#startedAt;
       results.length = 0;
       for (const each of this.#options.subscriptions)

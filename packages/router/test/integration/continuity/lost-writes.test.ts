@@ -32,7 +32,7 @@ async function run(client: WireClient, ...requests: readonly Request[]): Promise
   const words: string[] = [];
   for (const each of requests) {
     client.send(...(typeof each === 'string' ? [frontend.encodeQuery(each)] : [...each, frontend.SYNC]));
-    for (let isReady = false; !isReady; ) {
+    for (let isReady = false; !isReady;) {
       const { type, frame } = await client.next();
       const error = type === 'E' ? readErrorFields(frame) : null;
       if (error?.severity === 'FATAL') {

@@ -198,7 +198,7 @@ describe('an invalid startup packet gets the same response as from PostgreSQL', 
   const rawResponse = async (port: number, bytes: Buffer): Promise<string> => {
     const socket = connect(port, '127.0.0.1');
     const parts: Buffer[] = [];
-    socket.on('data', part => parts.push(part));
+    socket.on('data', (part: Buffer) => parts.push(part));
     socket.end(bytes);
     await once(socket, 'close');
     return Buffer.concat(parts)

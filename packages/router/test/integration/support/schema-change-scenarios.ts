@@ -287,7 +287,7 @@ export function formatWithColumns(message: ReceivedMessage): string {
     for (let at = FRAME_HEADER_BYTES + 2; at < frame.length; at += 4) columns.push(typeName(frame.readInt32BE(at)));
     return `t ${columns.join(' ')}`;
   }
-  for (let at = FRAME_HEADER_BYTES + 2; at < frame.length; ) {
+  for (let at = FRAME_HEADER_BYTES + 2; at < frame.length;) {
     const end = frame.indexOf(0, at);
     columns.push(
       `${frame.toString('utf8', at, end)}:${typeName(frame.readInt32BE(end + 7))}:${frame.readInt32BE(end + 13)}`,

@@ -49,12 +49,10 @@ export function parseExternalServers(
   const list = servers ?? (config === undefined ? env['UNDERSTUDY_SERVERS'] || undefined : undefined);
   try {
     if (patroni !== undefined) {
-      // These are patronictl's variables. The router's process does not inherit that of Node.js.
-      const [ca, cert, key] = [
-        env['PATRONI_CTL_CACERT'] || env['NODE_EXTRA_CA_CERTS'],
-        env['PATRONI_CTL_CERTFILE'],
-        env['PATRONI_CTL_KEYFILE'],
-      ].map(path => (path ? resolve(cwd, path) : undefined));
+      // These are patronictl's variables.
+      const [ca, cert, key] = [env['PATRONI_CTL_CACERT'], env['PATRONI_CTL_CERTFILE'], env['PATRONI_CTL_KEYFILE']].map(
+        path => (path ? resolve(cwd, path) : undefined),
+      );
       return {
         option,
         source: { kind: 'patroni', apis: parsePatroniApis(patroni), tlsFiles: { ca, cert, key } },

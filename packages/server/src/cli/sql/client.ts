@@ -110,7 +110,7 @@ async function runPrompt(session: ScriptSession): Promise<void> {
     prompt();
   });
   async function* readLines(): AsyncGenerator<Buffer> {
-    for (const lines = readline[Symbol.asyncIterator](); ; ) {
+    for (const lines = readline[Symbol.asyncIterator](); ;) {
       isWaitingForInput = true;
       prompt();
       const line = await lines.next();

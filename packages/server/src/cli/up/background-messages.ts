@@ -15,8 +15,7 @@ export type DetachedSupervisorMessage =
   | { readonly kind: 'failed'; readonly error: ErrorBody };
 
 type OutgoingMessage =
-  | Exclude<DetachedSupervisorMessage, { kind: 'failed' }>
-  | { readonly kind: 'failed'; readonly error: unknown };
+  Exclude<DetachedSupervisorMessage, { kind: 'failed' }> | { readonly kind: 'failed'; readonly error: unknown };
 
 /** Resolves once the message has been sent. Does nothing if the parent command has disconnected. */
 export async function sendToParent(message: OutgoingMessage): Promise<void> {

@@ -230,7 +230,7 @@ export class WorkerCoordinator {
     worker.controlChannel.onMessage(message => this.#onWorkerMessage(workerIndex, worker, message as MessageFromProxy));
     worker.peerChannel.onMessage(message => this.#relay(workerIndex, message as MessageToMainThread));
     thread.on('error', error => {
-      worker.failure = error.message;
+      worker.failure = error instanceof Error ? error.message : String(error);
     });
     thread.once('exit', code => {
       if (code === OTHER_VERSION_EXIT_CODE) {

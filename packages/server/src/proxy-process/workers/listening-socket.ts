@@ -14,8 +14,8 @@ const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(mes
 
 /**
  * A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes a
- * thread's listening descriptor when the thread exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so
- * the descriptor is duplicated by passing the socket to a child process and back.
+ * thread's listening descriptor when the thread exits. Node.js has no `dup`, and its `reusePort` does not work on
+ * macOS, so the descriptor is duplicated by passing the socket to a child process and back.
  */
 export class SharedListeningSocket {
   readonly #handle: BoundSocketHandle;

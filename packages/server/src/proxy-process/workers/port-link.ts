@@ -7,7 +7,7 @@ import type { IpcLink } from '@understudy/store';
 export function createMessagePortLink(port: MessagePort | Worker): IpcLink {
   return {
     send: (message, onSent) => {
-      port.postMessage(message);
+      port.postMessage(message, []);
       // A port gives no delivery confirmation, so `onSent` runs on the next event loop iteration.
       if (onSent !== undefined) setImmediate(onSent);
     },

@@ -8,11 +8,6 @@
 const FIXED_MMAP_THRESHOLD = { MALLOC_MMAP_THRESHOLD_: '131072' };
 /** Each thread otherwise gets a heap of its own, which keeps what V8's compiler once needed. */
 const MOSTLY_WAITING: NodeJS.ProcessEnv = { ...FIXED_MMAP_THRESHOLD, MALLOC_ARENA_MAX: '1' };
-/**
- * With this variable, Node.js 20 parses all root certificates before it runs any code. Agents and the proxy verify
- * certificates only against the authorities that their settings name.
- */
-const NO_EXTRA_CERTIFICATES = { NODE_EXTRA_CA_CERTS: undefined };
 /** On a stalled disk, each of an agent's tasks can occupy a thread. Fencing and name resolution need one too. */
 const SPARE_THREADS = { UV_THREADPOOL_SIZE: '16' };
 
@@ -30,6 +25,5 @@ export function buildChildEnvironment(program: string, own: NodeJS.ProcessEnv): 
   return {
     ...(program === 'proxy/main' ? FIXED_MMAP_THRESHOLD : { ...MOSTLY_WAITING, ...SPARE_THREADS }),
     ...inherited,
-    ...NO_EXTRA_CERTIFICATES,
   };
 }

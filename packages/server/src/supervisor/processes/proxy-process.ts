@@ -95,8 +95,6 @@ export class ProxyProcess {
       name: 'router',
       programPath: 'proxy/main',
       logFile: options.logDirectory && join(options.logDirectory, 'proxy.log'),
-      // The certificates of external servers may be verified against the system's authorities.
-      env: options.topology.kind === 'store' ? {} : { NODE_EXTRA_CA_CERTS: process.env['NODE_EXTRA_CA_CERTS'] },
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),
       onObstacle: options.onObstacle,

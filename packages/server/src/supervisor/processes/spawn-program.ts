@@ -8,8 +8,8 @@ import { programUrl } from '../../program-url.ts';
 import { buildChildEnvironment } from './environment.ts';
 
 /**
- * These reduce a worker's peak memory (`npm run check -- memory`). Node.js 24 would take 500 MB to optimize the
- * parser's WebAssembly, and on a large machine V8 lets a heap grow to several times its live size.
+ * These reduce a worker's peak memory (`npm run check -- memory`). V8 would take 500 MB to optimize the
+ * parser's WebAssembly, and on a large machine it lets a heap grow to several times its live size.
  * The router starts a collection itself after large requests.
  */
 const PROXY_V8_FLAGS = ['--liftoff-only', '--max-semi-space-size=8', '--heap-growing-percent=15', '--expose-gc'];
@@ -41,9 +41,9 @@ export function discardSpares(): void {
  * Returns a child in a session of its own, with an IPC channel and with pipes for its output. It inherits
  * `inheritedFds` as the descriptors after those. Throws or emits `error` like `fork`.
  */
-export function spawnProgram(program: string, inheritedFds: readonly number[], env?: NodeJS.ProcessEnv): ChildProcess {
+export function spawnProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
   const [spare] = [...spares].find(([, path]) => path === program && inheritedFds.length === 0) ?? [];
-  if (spare === undefined) return forkProgram(program, inheritedFds, env);
+  if (spare === undefined) return forkProgram(program, inheritedFds);
   spares.delete(spare);
   return spare;
 }
@@ -54,7 +54,7 @@ export function spawnProgram(program: string, inheritedFds: readonly number[], e
  * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore
  * show positions in the compiled code, though with the original function names.
  */
-function forkProgram(program: string, inheritedFds: readonly number[], env?: NodeJS.ProcessEnv): ChildProcess {
+function forkProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
   const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
   return fork(fileURLToPath(programUrl(program)), [], {
     serialization: 'advanced',
@@ -63,7 +63,7 @@ function forkProgram(program: string, inheritedFds: readonly number[], env?: Nod
       ...(program === 'proxy/main' ? PROXY_V8_FLAGS : []),
       ...(import.meta.url.endsWith('.ts') ? ['--import', 'tsx', '--conditions=source'] : []),
     ],
-    env: { ...buildChildEnvironment(program, process.env), ...SUPERVISOR_VERSION_ENV, ...env },
+    env: { ...buildChildEnvironment(program, process.env), ...SUPERVISOR_VERSION_ENV },
     detached: true,
   });
 }

@@ -31,8 +31,6 @@ export interface SupervisedProcessOptions {
   readonly programPath: string;
   /** With null, the child's output goes to this process's standard error. */
   readonly logFile: string | null;
-  /** Variables that replace those of `buildChildEnvironment`. */
-  readonly env?: NodeJS.ProcessEnv;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
   /**
@@ -133,9 +131,9 @@ export class SupervisedProcess {
    * synchronously or later.
    */
   #fork(onFailure: (cause: string) => void): ChildProcess | null {
-    const { programPath, inheritedFds = [], env } = this.#options;
+    const { programPath, inheritedFds = [] } = this.#options;
     try {
-      const child = spawnProgram(programPath, inheritedFds, env);
+      const child = spawnProgram(programPath, inheritedFds);
       if (child.pid === undefined) {
         child.once('error', error => onFailure(error.message));
         return null;

@@ -13,7 +13,7 @@ process.on('message', (message: { kind: string; bytes?: number }) => {
       process.exit(3);
       return;
     case 'end':
-      process.disconnect();
+      process.disconnect?.();
       return;
     default:
   }

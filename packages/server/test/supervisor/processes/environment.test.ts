@@ -5,8 +5,8 @@ const THRESHOLD = { MALLOC_MMAP_THRESHOLD_: '131072' };
 const CERTIFICATES = { NODE_EXTRA_CA_CERTS: 'ca.pem' };
 
 it.each([
-  ['agent/main', CERTIFICATES, { ...THRESHOLD, MALLOC_ARENA_MAX: '1', UV_THREADPOOL_SIZE: '16' }],
-  ['proxy/main', CERTIFICATES, THRESHOLD],
+  ['agent/main', CERTIFICATES, { ...CERTIFICATES, ...THRESHOLD, MALLOC_ARENA_MAX: '1', UV_THREADPOOL_SIZE: '16' }],
+  ['proxy/main', CERTIFICATES, { ...CERTIFICATES, ...THRESHOLD }],
   ['archive/main', CERTIFICATES, CERTIFICATES],
   ['agent/main', { MALLOC_ARENA_MAX: '4' }, { ...THRESHOLD, MALLOC_ARENA_MAX: '4', UV_THREADPOOL_SIZE: '16' }],
   ['archive/main', { MALLOC_ARENA_MAX: '4' }, { MALLOC_ARENA_MAX: '4' }],

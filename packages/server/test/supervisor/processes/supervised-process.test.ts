@@ -1,5 +1,6 @@
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { SUPERVISOR_VERSION_ENV } from '@understudy/store';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { until } from '../../../../../test/support/wait.ts';
 import type { IpcLink } from '../../../../store/src/link.ts';
@@ -16,14 +17,13 @@ interface ChildHistory {
   readonly received: unknown[];
 }
 
-function startChild(logFile: string, env: NodeJS.ProcessEnv = {}, program = 'child-program'): ChildHistory {
+function startChild(logFile: string, program = 'child-program'): ChildHistory {
   const obstacles: (string | null)[] = [];
   const history = { links: [] as IpcLink[], pids: [] as number[], exits: [] as string[], received: [] as unknown[] };
   const child = new SupervisedProcess({
     name: 'test',
     programPath: `../test/supervisor/processes/${program}`,
     logFile,
-    env,
     onStart: (link, pid) => {
       history.links.push(link);
       history.pids.push(pid);
@@ -54,13 +54,16 @@ describe('a supervised process', () => {
   });
 
   test('does not run under a supervisor of another version', async () => {
-    const { exits, received } = startChild(join(testDirectory(), 'child.log'), { PG_UNDERSTUDY_SUPERVISOR: '0.0.1' });
+    const own = { ...SUPERVISOR_VERSION_ENV };
+    onTestFinished(() => void Object.assign(SUPERVISOR_VERSION_ENV, own));
+    Object.assign(SUPERVISOR_VERSION_ENV, { PG_UNDERSTUDY_SUPERVISOR: '0.0.1' });
+    const { exits, received } = startChild(join(testDirectory(), 'child.log'));
     await until('a start or an exit', () => exits.length + received.length > 0);
     expect([received, exits[0]]).toEqual([[], expect.stringContaining('restart Understudy')]);
   });
 
   test('reports that its program is gone', async () => {
-    const { obstacles } = startChild(join(testDirectory(), 'child.log'), {}, 'removed-program');
+    const { obstacles } = startChild(join(testDirectory(), 'child.log'), 'removed-program');
     expect(await until('an obstacle', () => obstacles[0], 10_000)).toContain('removed-program.ts is gone');
   });
 

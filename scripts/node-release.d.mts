@@ -1,1 +1,0 @@
-export function installNode(major: string): string;
