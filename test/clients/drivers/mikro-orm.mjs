@@ -20,7 +20,7 @@ await scenario(async clientUrl => {
   });
   const session = () => orm.em.fork();
   return {
-    migrate: () => orm.schema.createSchema(),
+    migrate: () => orm.schema.create(),
     add: async title => {
       const em = session();
       const book = em.create('Book', { title, price: 0 });
@@ -45,14 +45,8 @@ await scenario(async clientUrl => {
         throw new Error('changed my mind');
       }),
     stream: async () => {
-      // Use the cursor of Knex, which MikroORM 6 is built on.
       const all = [];
-      for await (const row of orm.em
-        .getKnex()('books_mikro-orm')
-        .orderBy('id')
-        .select('title')
-        .stream({ batchSize: 7 }))
-        all.push(row.title);
+      for await (const book of session().stream('Book', { orderBy: { id: 'asc' } })) all.push(book.title);
       return all;
     },
     close: () => orm.close(),

@@ -30,7 +30,7 @@ await scenario(async url => {
       }),
     stream: async () => {
       const titles = [];
-      for (let after = 0; ; ) {
+      for (let after = 0; ;) {
         const page = await prisma.book.findMany({ where: { id: { gt: after } }, orderBy: { id: 'asc' }, take: 7 });
         titles.push(...page.map(book => book.title));
         if (page.length < 7) return titles;
