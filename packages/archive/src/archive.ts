@@ -44,7 +44,7 @@ import { freeBuffer, nullIfThrows } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { parseRecord } from './records.ts';
-import { ArchiveError, type ArchiveStorage, nullIfDamaged, OWNER_FILE } from './storage/storage.ts';
+import { ArchiveError, type ArchiveStorage, listNames, nullIfDamaged, OWNER_FILE } from './storage/storage.ts';
 import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
 
 /**
@@ -277,7 +277,7 @@ export class Archive {
 
   /** Lists the complete and partial segments of one timeline, or of all timelines if `timeline` is null. */
   async listWal(timeline: number | null): Promise<readonly WalArchiveObject[]> {
-    const names = await this.storage.list(timeline === null ? 'wal/' : walArchivePrefix(timeline));
+    const names = await listNames(this.storage, timeline === null ? 'wal/' : walArchivePrefix(timeline));
     return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
   }
 
@@ -315,7 +315,7 @@ export class Archive {
    * missing.
    */
   async completeBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
-    const listed = new Set(await this.storage.list(`base/${record.id}/`));
+    const listed = new Set(await listNames(this.storage, `base/${record.id}/`));
     const missing = record.pieces.find(name => !listed.has(name));
     if (missing !== undefined)
       throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
@@ -325,7 +325,9 @@ export class Archive {
   }
 
   async readManifest(id: string): Promise<Buffer> {
-    const name = (await this.storage.list(`base/${id}/`)).find(objectName => objectName.includes('/backup_manifest.'));
+    const name = (await listNames(this.storage, `base/${id}/`)).find(objectName =>
+      objectName.includes('/backup_manifest.'),
+    );
     if (name === undefined) throw new ArchiveError('archive-damaged', `base/${id} has no manifest`);
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
@@ -336,7 +338,7 @@ export class Archive {
   }
 
   async readBackupInventory(): Promise<BackupInventory> {
-    const names = await this.storage.list('base/');
+    const names = await listNames(this.storage, 'base/');
     const records: BackupRecord[] = [];
     const unreadableIds: string[] = [];
     const readRecord = async (name: string): Promise<void> => {
@@ -373,12 +375,12 @@ export class Archive {
    */
   async removeBackup(id: string): Promise<void> {
     await this.storage.remove(`base/${id}/backup.json`);
-    for (const name of await this.storage.list(`base/${id}/`)) await this.storage.remove(name);
+    for (const name of await listNames(this.storage, `base/${id}/`)) await this.storage.remove(name);
   }
 
   /** Returns the IDs of backups that have objects but no record. */
   async listUnfinishedBackups(): Promise<readonly string[]> {
-    const names = await this.storage.list('base/');
+    const names = await listNames(this.storage, 'base/');
     const complete = new Set(names.filter(name => name.endsWith('/backup.json')).map(backupIdFromName));
     return [...new Set(names.map(backupIdFromName))].filter(id => !complete.has(id));
   }
@@ -409,7 +411,7 @@ export class Archive {
 
   /** Returns the records of the configuration, oldest first. */
   async listConfigurations(): Promise<readonly ConfigurationObject[]> {
-    return parseConfigurationNames(await this.storage.list(CONFIGURATION_PREFIX));
+    return parseConfigurationNames(await listNames(this.storage, CONFIGURATION_PREFIX));
   }
 
   /** Throws `archive-missing` or `archive-damaged`. */
@@ -452,7 +454,9 @@ export class Archive {
       onError?: typeof emptyIfDamaged,
     ): Promise<readonly T[]> =>
       await Promise.all(
-        (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name).catch(onError))),
+        (await listNames(this.storage, prefix)).map(async name =>
+          parse(name, await this.#readRequired(name).catch(onError)),
+        ),
       );
     const [files, inPlaceRestores] = await Promise.all([
       read(
@@ -498,6 +502,7 @@ function requireOwnerRecord(storage: ArchiveStorage): ArchiveStorage {
     displayName: storage.displayName,
     flushIntervalMs: storage.flushIntervalMs,
     list: prefix => storage.list(prefix).then(names => assertPresent().then(() => names)),
+    listChildren: prefix => storage.listChildren(prefix),
     read: async name => (await storage.read(name)) ?? (await assertPresent()),
     create: (name, content) => assertPresent().then(() => storage.create(name, content)),
     replace: (name, content) => assertPresent().then(() => storage.replace(name, content)),

@@ -148,5 +148,5 @@ async function takeBackupWithWal(
 }
 
 async function removeAllObjects(storage: ArchiveStorage): Promise<void> {
-  for (const name of await storage.list('')) await storage.remove(name);
+  for (const { name } of await storage.list('')) await storage.remove(name);
 }

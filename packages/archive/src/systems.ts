@@ -9,7 +9,7 @@ const PERIOD_NAME = /^periods\/(\d+)-(\d+)$/;
 /** Returns the system that the cluster had at `atMs`, or null if no upgrade had happened by then. */
 export async function findSystemAt(storage: ArchiveStorage, atMs: number): Promise<string | null> {
   const periods = (await storage.list('periods/'))
-    .flatMap(name => {
+    .flatMap(({ name }) => {
       const [, sinceMs, systemId] = PERIOD_NAME.exec(name) ?? [];
       return systemId === undefined ? [] : [{ sinceMs: Number(sinceMs), systemId }];
     })
@@ -30,6 +30,8 @@ export function storageOfSystem(storage: ArchiveStorage, systemId: string): Arch
     create: (name, content) => storage.create(prefix + name, content),
     replace: (name, content) => storage.replace(prefix + name, content),
     remove: name => storage.remove(prefix + name),
-    list: async start => (await storage.list(prefix + start)).map(name => name.slice(prefix.length)),
+    list: async start =>
+      (await storage.list(prefix + start)).map(each => ({ ...each, name: each.name.slice(prefix.length) })),
+    listChildren: start => storage.listChildren(prefix + start),
   };
 }

@@ -8,6 +8,7 @@ import { Archive } from '../src/archive.ts';
 import { checkArchive } from '../src/check-archive.ts';
 import { DirectoryStorage } from '../src/storage/directory.ts';
 import { openArchiveStorage, probeArchiveStorage } from '../src/storage/open.ts';
+import { listNames } from '../src/storage/storage.ts';
 import { createKey, writeKeyFile } from './key-file.ts';
 
 const OWNER = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 2 ** 24 } as const;
@@ -26,7 +27,7 @@ const open = async (key: string | null, path = root): Promise<Archive> =>
   await Archive.openOrCreate(await openArchiveStorage(path, key), OWNER, true);
 
 async function readStoredObjects(): Promise<Record<string, string>> {
-  const names = await new DirectoryStorage(root).list('');
+  const names = await listNames(new DirectoryStorage(root), '');
   return Object.fromEntries(names.map(name => [name, readFileSync(join(root, name), 'latin1')]));
 }
 

@@ -4,6 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { beforeAll, expect, it } from 'vitest';
 import { openArchiveStorage } from '../src/storage/open.ts';
 import type { ArchiveStorage } from '../src/storage/storage.ts';
+import { listNames } from '../src/storage/storage.ts';
 
 export function testStorageContract(getAddress: () => string): void {
   let storage: ArchiveStorage;
@@ -13,7 +14,7 @@ export function testStorageContract(getAddress: () => string): void {
   });
 
   it('is empty at first', async () => {
-    expect(await storage.list('wal/')).toEqual([]);
+    expect(await listNames(storage, 'wal/')).toEqual([]);
     expect(await storage.read('wal/a')).toBeNull();
     await storage.remove('wal/a');
   });
@@ -30,9 +31,9 @@ export function testStorageContract(getAddress: () => string): void {
   it('lists the objects below a prefix, except removed ones', async () => {
     await storage.create('wal/2/b', Buffer.from('b'));
     await storage.create('base/b', Buffer.from('b'));
-    expect([...(await storage.list('wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
+    expect([...(await listNames(storage, 'wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
     await storage.remove('wal/2/b');
-    expect(await storage.list('wal/2/')).toEqual([]);
+    expect(await listNames(storage, 'wal/2/')).toEqual([]);
     expect(await storage.create('wal/2/b', Buffer.from('again'))).toBe(true);
   });
 

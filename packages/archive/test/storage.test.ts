@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest';
 import { openArchiveStorage } from '../src/storage/open.ts';
 import { parseS3Address } from '../src/storage/s3-address.ts';
+import { listNames } from '../src/storage/storage.ts';
 import { StallGuard } from '../src/storage/timeout.ts';
 import { testStorageContract } from './storage-contract.ts';
 
@@ -31,7 +32,7 @@ describe('a directory', () => {
     const won = await Promise.all(contents.map(content => storage.create('wal/x', content)));
     expect(won.filter(Boolean)).toHaveLength(1);
     expect(await storage.read('wal/x')).toEqual(contents[won.indexOf(true)]);
-    expect(await storage.list('')).toEqual(['wal/x']);
+    expect(await listNames(storage, '')).toEqual(['wal/x']);
   });
 
   it("ignores itself in git, unless it holds the user's files", async () => {
@@ -39,7 +40,7 @@ describe('a directory', () => {
     for (const root of [own, shared])
       await (await openArchiveStorage(root, null)).create('archive.json', Buffer.from('{}'));
     expect([own, shared].map(root => existsSync(join(root, '.gitignore')))).toEqual([true, false]);
-    expect(await (await openArchiveStorage(own, null)).list('')).toEqual(['archive.json']);
+    expect(await listNames(await openArchiveStorage(own, null), '')).toEqual(['archive.json']);
   });
 
   it('is reported as unreachable if its path is not a directory', async () => {

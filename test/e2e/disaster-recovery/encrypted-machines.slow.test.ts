@@ -63,5 +63,5 @@ it.runIf(has('etcd', 'micromamba'))('each primary continues the archive, also on
   expect(await query(n2, 'select array_agg(n order by n) as ns from notes')).toEqual([{ ns: [1, 2, 3, 4, 6] }]);
   for (const member of [n1, n3, n2]) await member.stop();
   const bucket = new S3Storage(to, {});
-  for (const name of await bucket.list('')) expect(String(await bucket.read(name))).toMatch(/^age-encryption/);
+  for (const { name } of await bucket.list('')) expect(String(await bucket.read(name))).toMatch(/^age-encryption/);
 });

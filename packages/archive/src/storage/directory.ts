@@ -1,7 +1,7 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { dirname, join, relative, sep } from 'node:path';
+import { dirname, join, relative } from 'node:path';
 import {
   ensureIgnoredByGit,
   errnoOf,
@@ -13,7 +13,7 @@ import {
   syncDirectory,
 } from '@understudy/os';
 import { link, lstat, mkdir, open, readdir, rename, rm, stat } from '@understudy/os/fs';
-import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
+import { ArchiveError, type RawStorage, type StorageOptions, type StoredObject, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
 
 const TEMP_SUFFIX = '.unfinished';
@@ -22,7 +22,7 @@ const STALE_LOCK_MS = 60_000;
 const SLICE_BYTES = 1024 * 1024;
 
 /** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
-export class DirectoryStorage implements ArchiveStorage {
+export class DirectoryStorage implements RawStorage {
   readonly displayName: string;
   readonly flushIntervalMs = 2000;
   readonly #root: string;
@@ -34,15 +34,28 @@ export class DirectoryStorage implements ArchiveStorage {
     this.#root = root;
   }
 
-  async list(prefix: string): Promise<readonly string[]> {
+  async list(prefix: string): Promise<readonly StoredObject[]> {
     return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
       const folder = await this.#resolve(prefix);
       if (!(await exists(folder))) return [];
       const entries = await readdir(folder, { recursive: true, withFileTypes: true });
       return entries
         .filter(entry => entry.isFile() && entry.name !== GIT_IGNORE_FILE && !entry.name.endsWith(TEMP_SUFFIX))
-        .map(entry => relative(this.#root, join(entry.parentPath, entry.name)).replaceAll(sep, '/'));
+        .map(entry => ({ name: relative(this.#root, join(entry.parentPath, entry.name)), isCold: false }));
     });
+  }
+
+  async listChildren(prefix: string): Promise<readonly string[]> {
+    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
+      const entries = await readdir(await this.#resolve(prefix), { withFileTypes: true }).catch(nullIfMissing);
+      return entries?.map(entry => (entry.isDirectory() ? `${entry.name}/` : entry.name)) ?? [];
+    });
+  }
+
+  async readStart(name: string, maxBytes: number): Promise<Buffer | null> {
+    return await this.#withArchiveErrors(name, async onProgress =>
+      readInSlices(await this.#resolve(name), onProgress, maxBytes).catch(nullIfMissing),
+    );
   }
 
   async read(name: string): Promise<Buffer | null> {
@@ -135,9 +148,9 @@ export class DirectoryStorage implements ArchiveStorage {
   }
 }
 
-async function readInSlices(path: string, onProgress: () => void): Promise<Buffer> {
+async function readInSlices(path: string, onProgress: () => void, maxBytes = Infinity): Promise<Buffer> {
   const slices: Buffer[] = [];
-  for await (const slice of (await open(path)).createReadStream({ highWaterMark: SLICE_BYTES })) {
+  for await (const slice of (await open(path)).createReadStream({ highWaterMark: SLICE_BYTES, end: maxBytes - 1 })) {
     slices.push(slice as Buffer);
     onProgress();
   }

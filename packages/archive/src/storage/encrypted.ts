@@ -6,7 +6,14 @@
 import { randomUUID } from 'node:crypto';
 import { SerialQueue } from '@understudy/os';
 import { type DecryptedObject, isEncrypted, KeyFile } from './key-file.ts';
-import { ArchiveError, type ArchiveStorage, isOutageError, OWNER_FILE } from './storage.ts';
+import {
+  ArchiveError,
+  type ArchiveStorage,
+  isOutageError,
+  listNames,
+  OWNER_FILE,
+  type StoredObject,
+} from './storage.ts';
 
 /** A machine with an outdated key file may have written records meanwhile. */
 const RECORD_CHECK_INTERVAL_MS = 3_600_000;
@@ -20,6 +27,7 @@ export function refuseEncryptedObjects(storage: ArchiveStorage): ArchiveStorage 
     displayName: storage.displayName,
     flushIntervalMs: storage.flushIntervalMs,
     list: prefix => storage.list(prefix),
+    listChildren: prefix => storage.listChildren(prefix),
     read: async name => {
       const content = await storage.read(name);
       if (content === null || !isEncrypted(content)) return content;
@@ -57,8 +65,12 @@ export class EncryptedStorage implements ArchiveStorage {
     this.#readsPlainArchive = readsPlainArchive;
   }
 
-  async list(prefix: string): Promise<readonly string[]> {
+  async list(prefix: string): Promise<readonly StoredObject[]> {
     return await this.#storage.list(prefix);
+  }
+
+  async listChildren(prefix: string): Promise<readonly string[]> {
+    return await this.#storage.listChildren(prefix);
   }
 
   async read(name: string): Promise<Buffer | null> {
@@ -86,7 +98,7 @@ export class EncryptedStorage implements ArchiveStorage {
     const hints = (await this.#keyFile.readHints()).join();
     if (hints === this.#recordCheck.hints && performance.now() < this.#recordCheck.validUntilMs) return;
     // The position is rewritten every few seconds anyway, and after a failover by another machine.
-    const names = (await this.list('')).filter(name => isRecord(name) && !name.endsWith('position.json'));
+    const names = (await listNames(this, '')).filter(name => isRecord(name) && !name.endsWith('position.json'));
     for (const name of names) {
       if (signal.aborted) return;
       await this.#change(name, async () => {

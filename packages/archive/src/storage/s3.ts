@@ -13,14 +13,14 @@ import {
 import { readFile, readFileSync } from '@understudy/os/fs';
 import { parseS3Address, type S3Address } from './s3-address.ts';
 import { httpStatus, S3Requester } from './s3-requests.ts';
-import { ArchiveError, type ArchiveStorage, type StorageOptions } from './storage.ts';
+import { ArchiveError, type RawStorage, type StorageOptions, type StoredObject } from './storage.ts';
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
 /** A customer-provided key (SSE-C) must be sent with every request. */
 type CustomerKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECustomerKey'>;
 
 /** Stores an archive in an S3 bucket. */
-export class S3Storage implements ArchiveStorage {
+export class S3Storage implements RawStorage {
   readonly displayName: string;
   readonly flushIntervalMs = 5000;
   readonly #requester: S3Requester;
@@ -39,20 +39,32 @@ export class S3Storage implements ArchiveStorage {
     this.#requester = new S3Requester(address, stallTimeoutMs);
   }
 
-  async list(prefix: string): Promise<readonly string[]> {
+  async list(prefix: string): Promise<readonly StoredObject[]> {
     return await this.#withArchiveErrors(prefix, async () => {
       const { Bucket, Key: Prefix } = this.#locate(prefix);
-      const names: string[] = [];
+      const names: StoredObject[] = [];
       for (let token: string | undefined; ;) {
         const page = await this.#requester.send(client =>
           client.send(new ListObjectsV2Command({ Bucket, Prefix, ContinuationToken: token })),
         );
-        for (const { Key } of page.Contents ?? [])
-          if (Key !== undefined) names.push(Key.slice(this.#address.prefix.length));
+        for (const { Key, StorageClass } of page.Contents ?? [])
+          if (Key !== undefined)
+            names.push({
+              name: Key.slice(this.#address.prefix.length),
+              isCold: StorageClass === 'GLACIER' || StorageClass === 'DEEP_ARCHIVE',
+            });
         token = page.NextContinuationToken;
         if (!page.IsTruncated || token === undefined) return names;
       }
     });
+  }
+
+  async listChildren(prefix: string): Promise<readonly string[]> {
+    return [...new Set((await this.list(prefix)).map(({ name }) => name.slice(prefix.length).replace(/\/.*/s, '/')))];
+  }
+
+  async readStart(name: string, maxBytes: number): Promise<Buffer | null> {
+    return (await this.read(name))?.subarray(0, maxBytes) ?? null;
   }
 
   async read(name: string): Promise<Buffer | null> {

@@ -9,9 +9,14 @@ export interface ArchiveStorage {
   readonly displayName: string;
   /** How long new WAL is buffered before it is written. Storage that charges per request uses a longer interval. */
   readonly flushIntervalMs: number;
-  /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
-  list(prefix: string): Promise<readonly string[]>;
-  /** Returns null if the object does not exist. With encryption, can throw `archive-damaged`. */
+  /** Lists the objects below `prefix`, in no particular order. The prefix is empty or ends with a slash. */
+  list(prefix: string): Promise<readonly StoredObject[]>;
+  /** Returns the names of the objects and folders directly in `prefix`, without it. A folder's ends with a slash. */
+  listChildren(prefix: string): Promise<readonly string[]>;
+  /**
+   * Returns null if the object does not exist. Throws `archive-cold`, and with encryption also `archive-damaged` and
+   * `archive-key-missing`.
+   */
   read(name: string): Promise<Buffer | null>;
   /**
    * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
@@ -21,13 +26,25 @@ export interface ArchiveStorage {
   create(name: string, content: Buffer): Promise<boolean>;
   /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
   replace(name: string, content: Buffer): Promise<void>;
-  /** Does nothing if the object does not exist. */
+  /** Does nothing if the object does not exist. Throws `archive-denied` if the storage refuses. */
   remove(name: string): Promise<void>;
   /**
    * Encrypts the small, long-lived objects again if a key has been added, so that the previous key is needed only until
    * its WAL and base backups have expired. Only the archive's writer may call this. Absent without encryption.
    */
   addKeysToRecords?(signal: AbortSignal): Promise<void>;
+}
+
+/** A directory or a bucket, without encryption. */
+export interface RawStorage extends ArchiveStorage {
+  /** Like `read`, but returns at most the first `maxBytes` bytes. */
+  readStart(name: string, maxBytes: number): Promise<Buffer | null>;
+}
+
+export interface StoredObject {
+  readonly name: string;
+  /** True if the object is in a storage class from which the operator must restore it before it can be read. */
+  readonly isCold: boolean;
 }
 
 /** The first object of an archive. */
@@ -38,6 +55,10 @@ export interface StorageOptions {
   readonly stallTimeoutMs?: number;
   /** Called when a stalled call cannot be cancelled. The storage is unusable in this process until that call ends. */
   readonly onHungCall?: (error: Error) => void;
+}
+
+export async function listNames(storage: ArchiveStorage, prefix: string): Promise<readonly string[]> {
+  return (await storage.list(prefix)).map(({ name }) => name);
 }
 
 /** Yields `content` in slices, so that the progress of a write can be seen. */
@@ -51,6 +72,12 @@ export type ArchiveErrorCode =
   | 'archive-unreachable'
   /** The key is missing or unusable, or does not fit. That says nothing about the state of the objects. */
   | 'archive-key'
+  /** An object was encrypted for other keys than those in the key file. */
+  | 'archive-key-missing'
+  /** An object is in cold storage. */
+  | 'archive-cold'
+  /** The storage has refused to delete an object. */
+  | 'archive-denied'
   /** The storage is out of space. */
   | 'archive-full'
   /** An object differs from what was written, or an object with the same name but different content already exists. */

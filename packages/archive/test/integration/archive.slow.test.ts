@@ -55,7 +55,8 @@ class FaultyStorage implements ArchiveStorage {
     this.displayName = storage.displayName;
   }
 
-  list = (prefix: string): Promise<readonly string[]> => this.#ifReachable(() => this.disk.list(prefix));
+  listChildren = (prefix: string) => this.#ifReachable(() => this.disk.listChildren(prefix));
+  list = (prefix: string) => this.#ifReachable(() => this.disk.list(prefix));
   read = (name: string): Promise<Buffer | null> => this.#ifReachable(() => this.disk.read(name));
   create = (name: string, content: Buffer): Promise<boolean> => this.#ifWritable(() => this.disk.create(name, content));
   replace = (name: string, content: Buffer): Promise<void> => this.#ifWritable(() => this.disk.replace(name, content));
@@ -415,7 +416,8 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     ] as const;
     for (const [isAffected, damage, expected] of cases) {
       const damaged = new FaultyStorage(single);
-      damaged.list = async prefix => (await single.list(prefix)).filter(name => damage !== null || !isAffected(name));
+      damaged.list = async prefix =>
+        (await single.list(prefix)).filter(({ name }) => damage !== null || !isAffected(name));
       damaged.read = async name => {
         const content = await single.read(name);
         return content !== null && isAffected(name) ? ((await damage?.(content)) ?? null) : content;
@@ -444,7 +446,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const { timeline, lsn } = JSON.parse(position.toString()) as { timeline: number; lsn: string };
     const last = walSegmentName(timeline, parseLsn(lsn) - 1n, archive.owner.segmentBytes);
     incomplete.read = async name => (name === 'position.json' ? position : await storage.read(name));
-    incomplete.list = async prefix => (await storage.list(prefix)).filter(name => !name.includes(last));
+    incomplete.list = async prefix => (await storage.list(prefix)).filter(({ name }) => !name.includes(last));
     await expect(verifyRestore((await Archive.openIfExists(incomplete))!, CREDENTIALS, verifyOptions)).rejects.toThrow(
       /WAL is missing in the archive after/,
     );

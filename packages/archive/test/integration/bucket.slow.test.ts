@@ -7,6 +7,7 @@ import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { FAULTS } from '../../../server/test/support/fault-proxy.ts';
 import { openArchiveStorage } from '../../src/storage/open.ts';
+import { listNames } from '../../src/storage/storage.ts';
 import { S3_KEYS, type S3TestServer, startS3TestServer } from '../s3-server.ts';
 import { testStorageContract } from '../storage-contract.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
@@ -50,7 +51,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     await storage.replace('b', content);
     await storage.remove('a');
     expect((await storage.read('b'))?.equals(content)).toBe(true);
-    expect(await storage.list('')).toEqual(['b']);
+    expect(await listNames(storage, '')).toEqual(['b']);
   });
 
   test.each(['stall', '503', 'stall-in-body'] as const)('a lasting fault %s gives an error', async fault => {
@@ -58,7 +59,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     store.proxy.chooseFault = () => fault;
     await expect(storage.list('')).rejects.toMatchObject({ code: 'archive-unreachable' });
     store.proxy.chooseFault = () => undefined;
-    expect(await storage.list('')).toEqual([]);
+    expect(await listNames(storage, '')).toEqual([]);
   });
 
   test('a transfer that takes many times its timeout is completed', async () => {
@@ -77,7 +78,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     const storage = await open('keys');
     await expect(storage.list('')).rejects.toThrow('SignatureDoesNotMatch');
     writeKey(S3_KEYS.secretKey);
-    expect(await storage.list('')).toEqual([]);
+    expect(await listNames(storage, '')).toEqual([]);
   });
 
   test('can be reached with a wrong clock, and after its correction', async () => {
@@ -86,7 +87,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     vi.useFakeTimers({ toFake: ['Date'], now: Date.now() + 365 * 86_400_000 });
     expect(await storage.create('a', Buffer.from('a'))).toBe(true);
     vi.useRealTimers();
-    expect(await storage.list('')).toEqual(['a']);
+    expect(await listNames(storage, '')).toEqual(['a']);
   });
 
   test('the archiver reports a stall, recovers from it and from a hung WAL sender, and works through faults', async () => {

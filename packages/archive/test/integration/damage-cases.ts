@@ -19,7 +19,7 @@ import { checkArchive } from '../../src/check-archive.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../src/compression.ts';
 import { DirectoryStorage } from '../../src/storage/directory.ts';
 import { openArchiveStorage } from '../../src/storage/open.ts';
-import { type ArchiveStorage, OWNER_FILE } from '../../src/storage/storage.ts';
+import { type ArchiveStorage, listNames, OWNER_FILE } from '../../src/storage/storage.ts';
 import { writeKeyFile } from '../key-file.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
@@ -69,7 +69,7 @@ export function testDamagedArchives(
 
   async function copyWithDamage(object: string, damage: keyof typeof DAMAGE): Promise<ArchiveStorage> {
     const storage = await open();
-    const names = await original.list('');
+    const names = await listNames(original, '');
     expect(names.join()).toContain(objects[object]);
     for (const name of new Set([OWNER_FILE, ...names])) await storage.replace(name, (await original.read(name))!);
     const target = keyFile === null || damage === 'wrong inside' ? storage : new DirectoryStorage(storage.displayName);

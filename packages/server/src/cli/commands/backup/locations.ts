@@ -84,7 +84,7 @@ export async function openArchives({
     if (archive !== null) return [archive];
     const names = isClusterArchive ? [] : await storage.list('');
     const folders = new Set(
-      names.flatMap(name => /^([^/]+)\/(?:archive\.json$|position\.json$)/.exec(name)?.[1] ?? []),
+      names.flatMap(({ name }) => /^([^/]+)\/(?:archive\.json$|position\.json$)/.exec(name)?.[1] ?? []),
     );
     const archives: Archive[] = [];
     for (const each of isClusterArchive ? [address] : [...folders].sort().map(folder => joinAddress(address, folder)))
