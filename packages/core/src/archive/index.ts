@@ -14,6 +14,7 @@ export {
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export * from './configuration.ts';
 export { findArchiveGaps } from './gaps.ts';
+export * from './object-names.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export * from './position.ts';
 export type * from './recovery-plan.ts';
