@@ -8,14 +8,14 @@ import { openArchiveStorage } from '../src/storage/open.ts';
 import { parseS3Address } from '../src/storage/s3-address.ts';
 import { listNames } from '../src/storage/storage.ts';
 import { StallGuard } from '../src/storage/timeout.ts';
+import { BUCKET_ENV, DIALECTS, ImitatedBucket } from './imitated-bucket.ts';
 import { testStorageContract } from './storage-contract.ts';
 
 let directory: string;
 
 beforeAll(() => {
   directory = mkdtempSync(join(tmpdir(), 'understudy-places-'));
-  vi.stubEnv('AWS_ACCESS_KEY_ID', 'archiver');
-  vi.stubEnv('AWS_SECRET_ACCESS_KEY', 'example');
+  for (const [name, value] of Object.entries(BUCKET_ENV)) vi.stubEnv(name, value);
 });
 
 afterAll(() => {
@@ -53,6 +53,19 @@ describe('a directory', () => {
       code: 'archive-unreachable',
     });
   });
+});
+
+describe.each(DIALECTS)('a bucket in the dialect %s', dialect => {
+  let bucket: ImitatedBucket;
+
+  beforeAll(async () => {
+    bucket = await ImitatedBucket.start(dialect);
+    bucket.pageSize = 2;
+    bucket.hasObjectLock = true;
+  });
+  afterAll(() => bucket.close());
+
+  testStorageContract(() => bucket.address('some/where'));
 });
 
 describe('a bucket', () => {

@@ -1,5 +1,6 @@
 // Archive storage in Amazon S3 or a compatible object store.
 
+import { hash } from 'node:crypto';
 import {
   DeleteObjectCommand,
   GetObjectCommand,
@@ -107,7 +108,8 @@ export class S3Storage implements RawStorage {
 
   async remove(name: string): Promise<void> {
     await this.#withArchiveErrors(name, () =>
-      this.#requester.send(client => client.send(new DeleteObjectCommand(this.#locate(name)))),
+      // Amazon confirms the deletion of a missing object, but Google reports it.
+      this.#requester.send(client => client.send(new DeleteObjectCommand(this.#locate(name)))).catch(nullIfNoSuchKey),
     );
   }
 
@@ -121,7 +123,9 @@ export class S3Storage implements RawStorage {
     content: Buffer,
     condition: Pick<PutObjectCommandInput, 'IfNoneMatch'>,
   ): Promise<void> {
-    const input = { ...this.#locate(name), Body: content, ...condition, ...this.#encryption, ...this.#customerKey };
+    // A bucket with Object Lock refuses an upload that has no checksum.
+    const body = { Body: content, ContentMD5: hash('md5', content, 'base64') };
+    const input = { ...this.#locate(name), ...body, ...condition, ...this.#encryption, ...this.#customerKey };
     await client.send(new PutObjectCommand(input));
   }
 
@@ -170,6 +174,11 @@ export class S3Storage implements RawStorage {
       });
     }
   }
+}
+
+function nullIfNoSuchKey(error: unknown): null {
+  if (error instanceof S3ServiceException && error.name === 'NoSuchKey') return null;
+  throw error;
 }
 
 function encryptionParameters({ encryption }: S3Address): Encryption {
