@@ -15,8 +15,9 @@ const SERIAL = [
   'test/network/jitter.slow.test.ts',
 ];
 
-/** Tests of the tools in test/ and scripts/, which need no server. */
-const TOOLS = 'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,suites/compare,support/*}.test.ts';
+/** Tests in test/ that need no server, mostly of the tools there and in scripts/. */
+const TOOLS =
+  'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,formats/open-samples,suites/compare,support/*}.test.ts';
 
 // Routers check the states and counts of their pools after each change.
 process.env['TEST_VERIFY_POOLS'] = '1';
@@ -67,7 +68,7 @@ export default defineConfig({
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
       project(
         'e2e',
-        ['test/{e2e,aged,apps,browser,clients,cutover,ledger,migrations,network,suites,twin}/**/*.test.ts'],
+        ['test/{e2e,aged,apps,browser,clients,cutover,formats,ledger,migrations,network,suites,twin}/**/*.test.ts'],
         {
           exclude: [...SERIAL, TOOLS],
           timeoutMs: 240_000,
