@@ -19,17 +19,14 @@ const entryPoint = program => ({ in: fileURLToPath(programUrl(program)), out: pr
  */
 const separateAwsSdk = {
   name: 'separate-aws-sdk',
-  setup: ({ onResolve }) =>
-    onResolve({ filter: /^@aws-sdk\/client-s3$/ }, ({ kind }) =>
-      kind === 'entry-point' ? null : { path: './aws-sdk.js', external: true },
-    ),
+  setup: ({ onResolve }) => onResolve({ filter: /^\.\/aws-sdk\.js$/ }, ({ path }) => ({ path, external: true })),
 };
 
 rmSync(bundle, { recursive: true, force: true });
 const { metafile } = await build({
   entryPoints: [
     ...[...Object.keys(PROGRAMS), 'testing/index'].map(entryPoint),
-    { in: '@aws-sdk/client-s3', out: 'aws-sdk' },
+    { in: join(dist, '../../archive/dist/storage/aws-sdk.js'), out: 'aws-sdk' },
     { in: join(dist, '../../archive/dist/storage/age-thread.js'), out: 'age-thread' },
   ],
   plugins: [separateAwsSdk],

@@ -17,6 +17,7 @@ export const BUCKET_ENV = {
   AWS_EC2_METADATA_DISABLED: 'true',
   AWS_CONFIG_FILE: '/dev/null',
   AWS_SHARED_CREDENTIALS_FILE: '/dev/null',
+  no_proxy: '*',
 } as const;
 
 export interface BucketObject {

@@ -9,8 +9,9 @@ import { pollUntil } from '@understudy/os';
 import { condaBin, install } from '../../../test/apps/software.ts';
 import { freePort } from '../../../test/support/free-port.ts';
 import { FaultProxy } from '../../server/test/support/fault-proxy.ts';
+import { BUCKET_ENV } from './imitated-bucket.ts';
 
-export const S3_KEYS = { accessKey: 'archiver', secretKey: 'example' };
+export const S3_KEYS = { accessKey: BUCKET_ENV.AWS_ACCESS_KEY_ID, secretKey: BUCKET_ENV.AWS_SECRET_ACCESS_KEY };
 const START_TIMEOUT_MS = 110_000;
 
 /** A running S3-compatible server with one bucket. */
@@ -25,8 +26,7 @@ export interface S3TestServer {
 /** Starts the server and puts its credentials into the environment, where S3 clients look for them. */
 export async function startS3TestServer(directory: string): Promise<S3TestServer> {
   install({ conda: 'seaweedfs' });
-  process.env['AWS_ACCESS_KEY_ID'] = S3_KEYS.accessKey;
-  process.env['AWS_SECRET_ACCESS_KEY'] = S3_KEYS.secretKey;
+  Object.assign(process.env, BUCKET_ENV);
   mkdirSync(directory, { recursive: true });
   const identities = [{ name: 'archiver', credentials: [S3_KEYS], actions: ['Admin'] }];
   writeFileSync(join(directory, 's3.json'), JSON.stringify({ identities }));

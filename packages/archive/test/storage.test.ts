@@ -1,11 +1,20 @@
-import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest';
+import { DirectoryStorage } from '../src/storage/directory.ts';
 import { openArchiveStorage } from '../src/storage/open.ts';
-import { parseS3Address } from '../src/storage/s3-address.ts';
 import { listNames } from '../src/storage/storage.ts';
 import { StallGuard } from '../src/storage/timeout.ts';
 import { BUCKET_ENV, DIALECTS, ImitatedBucket } from './imitated-bucket.ts';
@@ -52,6 +61,72 @@ describe('a directory', () => {
     ).rejects.toMatchObject({
       code: 'archive-unreachable',
     });
+  });
+});
+
+describe('a shared directory', () => {
+  const BACKUP = 'base/20261201T023000.000Z';
+
+  /** Creates the files, and sets the modes. The rest of the test runs without root's rights, which ignore modes. */
+  function share(files: readonly string[], modes: Readonly<Record<string, number>> = {}) {
+    if (process.getuid!() === 0) process.seteuid!(65_534);
+    const root = mkdtempSync(join(tmpdir(), 'understudy-shared-'));
+    onTestFinished(() => {
+      process.seteuid!(process.getuid!());
+      for (const folder of Object.keys(modes)) chmodSync(join(root, folder), 0o700);
+      rmSync(root, { recursive: true });
+    });
+    for (const file of files) {
+      mkdirSync(dirname(join(root, file)), { recursive: true });
+      writeFileSync(join(root, file), 'theirs');
+    }
+    for (const [folder, mode] of Object.entries(modes)) chmodSync(join(root, folder), mode);
+    return { root, storage: new DirectoryStorage(root) };
+  }
+
+  it("is listed in spite of other people's private folders and links", async () => {
+    const { root, storage } = share([`${BACKUP}/a`, 'lost+found/a', 'base/theirs/a', 'base/open/a'], {
+      'lost+found': 0,
+      'base/theirs': 0,
+    });
+    symlinkSync(root, join(root, 'base/latest'));
+    for (const prefix of ['', 'base/'])
+      expect((await listNames(storage, prefix)).toSorted()).toEqual([`${BACKUP}/a`, 'base/open/a']);
+  });
+
+  it.each(['base', BACKUP])('does not take the unreadable folder %s for empty', async folder => {
+    const { storage } = share([`${BACKUP}/a`], { [folder]: 0 });
+    for (const prefix of ['', 'base/', `${BACKUP}/`])
+      await expect(storage.list(prefix)).rejects.toMatchObject({ code: 'archive-unreachable' });
+  });
+
+  it("does not take a link with a backup's name for an empty folder", async () => {
+    const { root, storage } = share(['base/elsewhere/a']);
+    symlinkSync('elsewhere', join(root, BACKUP));
+    await expect(storage.list('base/')).rejects.toThrow('is a symbolic link');
+  });
+
+  it('reports a refused deletion', async () => {
+    const { storage } = share([`${BACKUP}/a`], { [BACKUP]: 0o500 });
+    await expect(storage.remove(`${BACKUP}/a`)).rejects.toMatchObject({ code: 'archive-denied' });
+  });
+
+  it("is written and listed while removals take a backup's folder away", async () => {
+    const { storage } = share([]);
+    const churn = async (name: string): Promise<void> => {
+      for (let i = 0; i < 100; i++) {
+        expect(await storage.create(name, Buffer.from('a'))).toBe(true);
+        expect(await listNames(storage, '')).toContain(name);
+        await storage.remove(name);
+      }
+    };
+    await Promise.all([churn(`${BACKUP}/a`), churn(`${BACKUP}/b`)]);
+  });
+
+  it("keeps the user's .gitignore as it is", async () => {
+    const { root, storage } = share(['.gitignore']);
+    await storage.create('archive.json', Buffer.from('{}'));
+    expect(readFileSync(join(root, '.gitignore'), 'utf8')).toBe('theirs');
   });
 });
 
@@ -107,10 +182,13 @@ describe('a bucket', () => {
     ]);
   });
 
-  it.each(['s3://', 's3://b/p?acl=public', 's3://b/p?sse=rot13', 's3://b?sse=AES256&key-file=k'])(
+  it.each(['s3://', 's3://b/p?acl=public', 's3://b/p?sse=rot13', 's3://b?sse=AES256&key-file=k', 'gs://b/p'])(
     '%s is refused',
-    address => {
-      expect(() => parseS3Address(address)).toThrow(/^s3:/);
+    async address => {
+      await expect(openArchiveStorage(address, null)).rejects.toMatchObject({
+        code: 'archive-unreachable',
+        message: expect.stringMatching(/^the archive's address /),
+      });
     },
   );
 });

@@ -37,6 +37,7 @@ export const open: typeof fs.promises.open = confined('open');
 export const readFile: typeof fs.promises.readFile = confined('readFile');
 export const rename: typeof fs.promises.rename = confined('rename');
 export const rm: typeof fs.promises.rm = confined('rm');
+export const rmdir: typeof fs.promises.rmdir = confined('rmdir');
 export const symlink: typeof fs.promises.symlink = confined('symlink');
 export const truncate: typeof fs.promises.truncate = confined('truncate');
 export const writeFile: typeof fs.promises.writeFile = confined('writeFile');

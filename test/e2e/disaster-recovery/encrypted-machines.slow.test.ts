@@ -6,9 +6,9 @@ import { join } from 'node:path';
 import { fenceServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
-import { S3Storage } from '../../../packages/archive/src/storage/s3.ts';
 import { createKey, writeKeyFile } from '../../../packages/archive/test/key-file.ts';
 import { startS3TestServer } from '../../../packages/archive/test/s3-server.ts';
+import { openRawStorage } from '../../../packages/archive/test/storage-contract.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
@@ -62,6 +62,6 @@ it.runIf(has('etcd', 'micromamba'))('each primary continues the archive, also on
   await writeOn(n2, 'insert into notes values (6)');
   expect(await query(n2, 'select array_agg(n order by n) as ns from notes')).toEqual([{ ns: [1, 2, 3, 4, 6] }]);
   for (const member of [n1, n3, n2]) await member.stop();
-  const bucket = new S3Storage(to, {});
+  const bucket = openRawStorage(to);
   for (const { name } of await bucket.list('')) expect(String(await bucket.read(name))).toMatch(/^age-encryption/);
 });

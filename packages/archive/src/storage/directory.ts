@@ -1,7 +1,8 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { dirname, join, relative } from 'node:path';
+import { basename, dirname, join, relative } from 'node:path';
+import { isOwnFolderName } from '@understudy/core/archive';
 import {
   ensureIgnoredByGit,
   errnoOf,
@@ -12,13 +13,14 @@ import {
   nullIfMissing,
   syncDirectory,
 } from '@understudy/os';
-import { link, lstat, mkdir, open, readdir, rename, rm, stat } from '@understudy/os/fs';
+import { type FileHandle, link, lstat, mkdir, open, readdir, rename, rm, rmdir, stat } from '@understudy/os/fs';
 import { ArchiveError, type RawStorage, type StorageOptions, type StoredObject, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
 
 const TEMP_SUFFIX = '.unfinished';
 /** A lock file is held for one rename. If it is older than this, its writer has crashed. */
 const STALE_LOCK_MS = 60_000;
+const MAX_CREATE_ATTEMPTS = 5;
 const SLICE_BYTES = 1024 * 1024;
 
 /** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
@@ -35,21 +37,26 @@ export class DirectoryStorage implements RawStorage {
   }
 
   async list(prefix: string): Promise<readonly StoredObject[]> {
-    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
-      const folder = await this.#resolve(prefix);
-      if (!(await exists(folder))) return [];
-      const entries = await readdir(folder, { recursive: true, withFileTypes: true });
-      return entries
-        .filter(entry => entry.isFile() && entry.name !== GIT_IGNORE_FILE && !entry.name.endsWith(TEMP_SUFFIX))
-        .map(entry => ({ name: relative(this.#root, join(entry.parentPath, entry.name)), isCold: false }));
+    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async onProgress => {
+      const objects: StoredObject[] = [];
+      const folders = [prefix];
+      for (const folder of folders) {
+        const children = await this.#readFolder(folder).catch((error: unknown) => {
+          // The directory may be shared, and other people's folders may be private.
+          if (folder === prefix || isOwnFolderName(folder)) throw error;
+          return [];
+        });
+        onProgress();
+        for (const child of children)
+          if (child.endsWith('/')) folders.push(folder + child);
+          else objects.push({ name: folder + child, isCold: false });
+      }
+      return objects;
     });
   }
 
   async listChildren(prefix: string): Promise<readonly string[]> {
-    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
-      const entries = await readdir(await this.#resolve(prefix), { withFileTypes: true }).catch(nullIfMissing);
-      return entries?.map(entry => (entry.isDirectory() ? `${entry.name}/` : entry.name)) ?? [];
-    });
+    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, () => this.#readFolder(prefix));
   }
 
   async readStart(name: string, maxBytes: number): Promise<Buffer | null> {
@@ -92,7 +99,29 @@ export class DirectoryStorage implements RawStorage {
   }
 
   async remove(name: string): Promise<void> {
-    await this.#withArchiveErrors(name, async () => rm(await this.#resolve(name), { force: true }));
+    await this.#withArchiveErrors(name, async () => {
+      try {
+        await rm(await this.#resolve(name), { force: true });
+      } catch (error) {
+        if (!['EACCES', 'EPERM', 'EROFS'].includes(errnoOf(error) ?? '')) throw error;
+        throw new ArchiveError('archive-denied', `${name}: ${(error as Error).message}`, { cause: error });
+      }
+      // A backup's folder goes with its last file. `rmdir` fails as long as the folder has another one.
+      const folder = dirname(name);
+      if (basename(dirname(folder)) === 'base' && isOwnFolderName(`${folder}/`))
+        await rmdir(join(this.#root, folder)).catch(() => undefined);
+    });
+  }
+
+  /** Returns the names of the objects and folders in a folder, which may be missing. A folder's ends with a slash. */
+  async #readFolder(folder: string): Promise<readonly string[]> {
+    const entries = await readdir(await this.#resolve(folder), { withFileTypes: true }).catch(nullIfMissing);
+    return (entries ?? []).flatMap(entry => {
+      const { name } = entry;
+      // A link in place of an own folder counts as that folder, so that `#resolve` refuses it.
+      if (entry.isDirectory() || (entry.isSymbolicLink() && isOwnFolderName(`${folder}${name}/`))) return `${name}/`;
+      return entry.isFile() && name !== GIT_IGNORE_FILE && !name.endsWith(TEMP_SUFFIX) ? name : [];
+    });
   }
 
   /** Returns an object's path. Throws if the name or a link in the archive could lead out of the archive. */
@@ -113,12 +142,8 @@ export class DirectoryStorage implements RawStorage {
    */
   async #writeTempFile(path: string, content: Buffer, onProgress: () => void): Promise<string> {
     const tempPath = `${path}.${randomBytes(4).toString('hex')}${TEMP_SUFFIX}`;
-    await mkdir(dirname(path), { recursive: true, mode: 0o700 });
-    // An archive's first object is at its top. A directory that already has files may be the user's project.
-    if (dirname(relative(this.#root, path)) === '.' && (await readdir(this.#root)).length === 0)
-      await ensureIgnoredByGit(this.#root);
     try {
-      const file = await open(tempPath, 'wx', 0o600);
+      const file = await this.#createFile(tempPath);
       try {
         for (const slice of sliceContent(content, SLICE_BYTES)) {
           await file.writeFile(slice);
@@ -134,6 +159,21 @@ export class DirectoryStorage implements RawStorage {
     } catch (error) {
       await rm(tempPath, { force: true }).catch(() => undefined);
       throw error;
+    }
+  }
+
+  /** Creates a file and its folder. `remove` may take an empty folder away between those two steps. */
+  async #createFile(path: string): Promise<FileHandle> {
+    for (let attempt = 1; ; attempt += 1) {
+      try {
+        await mkdir(dirname(path), { recursive: true, mode: 0o700 });
+        // An archive's first object is at its top. A directory that already has files may be the user's project.
+        if (dirname(relative(this.#root, path)) === '.' && (await readdir(this.#root)).length === 0)
+          await ensureIgnoredByGit(this.#root);
+        return await open(path, 'wx', 0o600);
+      } catch (error) {
+        if (errnoOf(error) !== 'ENOENT' || attempt === MAX_CREATE_ATTEMPTS) throw error;
+      }
     }
   }
 

@@ -1,9 +1,10 @@
 // Chooses the storage implementation for an archive's address.
 
 import { randomBytes } from 'node:crypto';
+import { parseArchiveAddress } from '@understudy/core/cluster';
 import { DirectoryStorage } from './directory.ts';
 import { EncryptedStorage, refuseEncryptedObjects } from './encrypted.ts';
-import { type ArchiveStorage, OWNER_FILE, type StorageOptions } from './storage.ts';
+import { ArchiveError, type ArchiveStorage, OWNER_FILE, type StorageOptions } from './storage.ts';
 
 export interface OpenOptions extends StorageOptions {
   /** Lets a process that has a key read an archive that is not encrypted. It still cannot write to that archive. */
@@ -19,10 +20,14 @@ export async function openArchiveStorage(
   keyFile: string | null,
   { readsPlainArchive = false, ...options }: OpenOptions = {},
 ): Promise<ArchiveStorage> {
+  const parsed = parseArchiveAddress(address);
+  if (parsed.kind === 'invalid')
+    throw new ArchiveError('archive-unreachable', `the archive's address ${parsed.reason}`);
   // The AWS SDK is large, so it is loaded only when needed.
-  const storage = address.startsWith('s3://')
-    ? new (await import('./s3.ts')).S3Storage(address, options)
-    : new DirectoryStorage(address, options);
+  const storage =
+    parsed.kind === 's3'
+      ? new (await import('./s3.ts')).S3Storage(parsed, options)
+      : new DirectoryStorage(address, options);
   return keyFile === null ? refuseEncryptedObjects(storage) : new EncryptedStorage(storage, keyFile, readsPlainArchive);
 }
 

@@ -1,24 +1,34 @@
 // Archive storage in Amazon S3 or a compatible object store.
 
 import { hash } from 'node:crypto';
+import type { S3Address } from '@understudy/core/cluster';
+import { readFile, readFileSync } from '@understudy/os/fs';
 import {
   DeleteObjectCommand,
   GetObjectCommand,
   HeadObjectCommand,
   ListObjectsV2Command,
+  type ListObjectsV2CommandInput,
+  type ListObjectsV2CommandOutput,
   PutObjectCommand,
   type PutObjectCommandInput,
   type S3Client,
-  S3ServiceException,
-} from '@aws-sdk/client-s3';
-import { readFile, readFileSync } from '@understudy/os/fs';
-import { parseS3Address, type S3Address } from './s3-address.ts';
-import { httpStatus, S3Requester } from './s3-requests.ts';
-import { ArchiveError, type RawStorage, type StorageOptions, type StoredObject } from './storage.ts';
+} from './aws-sdk.ts';
+import { httpStatus, isColdObjectError, S3Requester } from './s3-requests.ts';
+import {
+  ArchiveError,
+  type ArchiveErrorCode,
+  type RawStorage,
+  type StorageOptions,
+  type StoredObject,
+} from './storage.ts';
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
 /** A customer-provided key (SSE-C) must be sent with every request. */
 type CustomerKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECustomerKey'>;
+
+/** Amazon's GLACIER_IR and Google's ARCHIVE can be read at once. */
+const COLD_CLASSES: ReadonlySet<string | undefined> = new Set(['GLACIER', 'DEEP_ARCHIVE']);
 
 /** Stores an archive in an S3 bucket. */
 export class S3Storage implements RawStorage {
@@ -28,10 +38,10 @@ export class S3Storage implements RawStorage {
   readonly #address: S3Address;
   readonly #encryption: Encryption;
   #customerKey: CustomerKey;
+  #supportsIfNoneMatch = true;
 
-  /** Throws `archive-unreachable` if the address is invalid or the key file cannot be read. */
-  constructor(url: string, { stallTimeoutMs }: StorageOptions) {
-    const address = parseS3Address(url);
+  /** Throws `archive-unreachable` if the key file cannot be read. */
+  constructor(address: S3Address, { stallTimeoutMs }: StorageOptions) {
     const { bucket, prefix } = address;
     this.displayName = `s3://${bucket}/${prefix}`;
     this.#address = address;
@@ -42,30 +52,41 @@ export class S3Storage implements RawStorage {
 
   async list(prefix: string): Promise<readonly StoredObject[]> {
     return await this.#withArchiveErrors(prefix, async () => {
-      const { Bucket, Key: Prefix } = this.#locate(prefix);
-      const names: StoredObject[] = [];
-      for (let token: string | undefined; ;) {
-        const page = await this.#requester.send(client =>
-          client.send(new ListObjectsV2Command({ Bucket, Prefix, ContinuationToken: token })),
-        );
-        for (const { Key, StorageClass } of page.Contents ?? [])
-          if (Key !== undefined)
-            names.push({
-              name: Key.slice(this.#address.prefix.length),
-              isCold: StorageClass === 'GLACIER' || StorageClass === 'DEEP_ARCHIVE',
-            });
-        token = page.NextContinuationToken;
-        if (!page.IsTruncated || token === undefined) return names;
-      }
+      const objects: StoredObject[] = [];
+      for await (const { Contents = [] } of this.#listPages(prefix, {}, listPageWithRestores))
+        for (const { Key, StorageClass, RestoreStatus } of Contents) {
+          // A restored object keeps its class.
+          const isCold = COLD_CLASSES.has(StorageClass) && RestoreStatus?.IsRestoreInProgress !== false;
+          if (Key !== undefined) objects.push({ name: Key.slice(this.#address.prefix.length), isCold });
+        }
+      return objects;
     });
   }
 
   async listChildren(prefix: string): Promise<readonly string[]> {
-    return [...new Set((await this.list(prefix)).map(({ name }) => name.slice(prefix.length).replace(/\/.*/s, '/')))];
+    return await this.#withArchiveErrors(prefix, async () => {
+      const names = new Set<string>();
+      for await (const { Contents = [], CommonPrefixes = [] } of this.#listPages(prefix, { Delimiter: '/' }, listPage))
+        for (const key of [...Contents.map(({ Key }) => Key), ...CommonPrefixes.map(({ Prefix }) => Prefix)]) {
+          // A store may ignore the delimiter, and may have an empty object that stands for the folder itself.
+          const name = key?.slice(this.#locate(prefix).Key.length).replace(/\/.*/s, '/');
+          if (name) names.add(name);
+        }
+      return [...names];
+    });
   }
 
   async readStart(name: string, maxBytes: number): Promise<Buffer | null> {
-    return (await this.read(name))?.subarray(0, maxBytes) ?? null;
+    return await this.#withArchiveErrors(name, async () => {
+      try {
+        // A store may ignore the range.
+        return (await this.#get(name, `bytes=0-${maxBytes - 1}`))?.subarray(0, maxBytes) ?? null;
+      } catch (error) {
+        // An empty object satisfies no range.
+        if (httpStatus(error) === 416) return Buffer.alloc(0);
+        throw error;
+      }
+    });
   }
 
   async read(name: string): Promise<Buffer | null> {
@@ -86,14 +107,15 @@ export class S3Storage implements RawStorage {
         // reset the connection in the middle of the upload, which would look like one more failure.
         if (hasSent && (await this.#exists(client, name))) return;
         hasSent = true;
-        return await this.#put(client, name, content, { IfNoneMatch: '*' });
+        return await this.#put(client, name, content, this.#supportsIfNoneMatch ? { IfNoneMatch: '*' } : {});
       };
       try {
-        await this.#requester.send(upload, content.length);
+        await this.#requester.send(upload, { uploadBytes: content.length });
       } catch (error) {
         if (httpStatus(error) === 412) return (await this.#get(name))?.equals(content) ?? false;
         if (httpStatus(error) !== 501) throw error;
         await this.replace(name, content);
+        this.#supportsIfNoneMatch = false;
       }
       await this.#verifyUpload(name, content);
       return true;
@@ -102,15 +124,35 @@ export class S3Storage implements RawStorage {
 
   async replace(name: string, content: Buffer): Promise<void> {
     await this.#withArchiveErrors(name, () =>
-      this.#requester.send(client => this.#put(client, name, content, {}), content.length),
+      this.#requester.send(client => this.#put(client, name, content, {}), { uploadBytes: content.length }),
     );
   }
 
   async remove(name: string): Promise<void> {
-    await this.#withArchiveErrors(name, () =>
+    const send = (client: S3Client): Promise<unknown> => client.send(new DeleteObjectCommand(this.#locate(name)));
+    await this.#withArchiveErrors(
+      name,
       // Amazon confirms the deletion of a missing object, but Google reports it.
-      this.#requester.send(client => client.send(new DeleteObjectCommand(this.#locate(name)))).catch(nullIfNoSuchKey),
+      () => this.#requester.send(send, { isRefusal: isRefusedDeletion }).catch(nullIfNoSuchKey),
+      error => (isRefusedDeletion(error) ? 'archive-denied' : toErrorCode(error)),
     );
+  }
+
+  async *#listPages(
+    prefix: string,
+    options: Pick<ListObjectsV2CommandInput, 'Delimiter'>,
+    fetchPage: typeof listPage,
+  ): AsyncGenerator<ListObjectsV2CommandOutput> {
+    const { Bucket, Key: Prefix } = this.#locate(prefix);
+    for (let token: string | undefined; ;) {
+      const input = { Bucket, Prefix, ContinuationToken: token, ...options };
+      const page = await this.#requester.send(client => fetchPage(client, input));
+      yield page;
+      if (!(page.IsTruncated ?? page.NextContinuationToken)) return;
+      if (!page.NextContinuationToken || page.NextContinuationToken === token)
+        throw new Error('the store has truncated a listing, and has not said how to continue it');
+      token = page.NextContinuationToken;
+    }
   }
 
   #locate(name: string): { Bucket: string; Key: string } {
@@ -129,16 +171,13 @@ export class S3Storage implements RawStorage {
     await client.send(new PutObjectCommand(input));
   }
 
-  async #get(name: string): Promise<Buffer | null> {
-    try {
-      return await this.#requester.send(async client => {
-        const response = await client.send(new GetObjectCommand({ ...this.#locate(name), ...this.#customerKey }));
-        return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
-      });
-    } catch (error) {
-      if (error instanceof S3ServiceException && error.name === 'NoSuchKey') return null;
-      throw error;
-    }
+  async #get(name: string, range?: string): Promise<Buffer | null> {
+    const input = { ...this.#locate(name), ...this.#customerKey, Range: range };
+    const download = async (client: S3Client): Promise<Buffer> => {
+      const response = await client.send(new GetObjectCommand(input));
+      return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
+    };
+    return await this.#requester.send(download).catch(nullIfNoSuchKey);
   }
 
   async #exists(client: S3Client, name: string): Promise<boolean> {
@@ -160,24 +199,50 @@ export class S3Storage implements RawStorage {
     );
   }
 
-  async #withArchiveErrors<T>(name: string, work: () => Promise<T>): Promise<T> {
+  async #withArchiveErrors<T>(name: string, work: () => Promise<T>, toCode = toErrorCode): Promise<T> {
     try {
       return await work();
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
       // The operator may have corrected the key file.
       this.#customerKey = await rereadCustomerKey(this.#address);
-      const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
       const reason = `${(error as Error).name}: ${(error as Error).message}`;
-      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${reason}`, {
-        cause: error,
-      });
+      throw new ArchiveError(toCode(error), `${this.displayName}${name}: ${reason}`, { cause: error });
     }
   }
 }
 
+function listPage(client: S3Client, input: ListObjectsV2CommandInput): Promise<ListObjectsV2CommandOutput> {
+  return client.send(new ListObjectsV2Command(input));
+}
+
+/** Asks which objects are restored only if the page has a cold one, because a store may refuse that question. */
+async function listPageWithRestores(
+  client: S3Client,
+  input: ListObjectsV2CommandInput,
+): Promise<ListObjectsV2CommandOutput> {
+  const page = await listPage(client, input);
+  if (!page.Contents?.some(({ StorageClass }) => COLD_CLASSES.has(StorageClass))) return page;
+  return await listPage(client, { ...input, OptionalObjectAttributes: ['RestoreStatus'] }).catch((error: unknown) => {
+    if ([400, 403, 501].includes(httpStatus(error))) return page;
+    throw error;
+  });
+}
+
+function toErrorCode(error: unknown): ArchiveErrorCode {
+  if (isColdObjectError(error)) return 'archive-cold';
+  const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
+  return isFull ? 'archive-full' : 'archive-unreachable';
+}
+
+/** Each store has its own error for a retained object. MinIO names the retention only in the message. */
+function isRefusedDeletion(error: unknown): boolean {
+  const { name, message } = error as Error;
+  return /AccessDenied|Retention|ObjectLock|Hold/.test(name) || /\bWORM\b/.test(message);
+}
+
 function nullIfNoSuchKey(error: unknown): null {
-  if (error instanceof S3ServiceException && error.name === 'NoSuchKey') return null;
+  if ((error as Error).name === 'NoSuchKey') return null;
   throw error;
 }
 

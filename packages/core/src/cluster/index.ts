@@ -1,6 +1,7 @@
 // The types that all packages share: WAL positions, members, the cluster state, settings, errors and events.
 
 export * from './access-rules.ts';
+export * from './archive-address.ts';
 export * from './bytes.ts';
 export * from './calendar.ts';
 export * from './cluster-settings.ts';
