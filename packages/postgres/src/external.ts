@@ -3,11 +3,12 @@
 export type { ImportJournal, ImportProgress } from './import/journal.ts';
 export { stopLeftoverPostmaster, withLocalServer } from './import/local-server.ts';
 export { findPgDumpDirectory } from './import/logical/dump-programs.ts';
-export { runLogicalImport } from './import/logical/import.ts';
+export { type LogicalImportProgress, runLogicalImport } from './import/logical/import.ts';
 export {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
   inspectExternalServer,
+  type PhysicalImportProgress,
   readResumableSystemId,
   runPhysicalImport,
 } from './import/physical.ts';

@@ -46,12 +46,13 @@ const binariesShape = {
   binDir: z.string().optional(),
   major: z.number().int(),
 };
-const schema: z.ZodType<MarkerFileContent> = z.strictObject({
+/** Ignores unknown keys, which a newer release may have added. */
+const schema: z.ZodType<MarkerFileContent> = z.object({
   schema: z.literal(1),
   cluster: z.string(),
   createdAtMs: z.number(),
   ...binariesShape,
-  formerBinaries: z.array(z.strictObject(binariesShape)).optional(),
+  formerBinaries: z.array(z.object(binariesShape)).optional(),
   omittedSettings: z
     .array(z.object({ name: z.string(), value: z.string(), replacement: z.string().nullable(), reason: z.string() }))
     .optional(),

@@ -46,13 +46,14 @@ export interface SecretGenerations<Secrets = ClusterSecrets> {
 
 const MAX_EARLIER_GENERATIONS = 4;
 
-const generationSchema = z.strictObject({
+/** Keeps unknown keys, which a newer release may have added. */
+const generationSchema = z.looseObject({
   superuser: z.string().min(1),
   superuserRole: z.string().regex(UNQUOTED_ROLE_NAME_PATTERN).default(DEFAULT_SUPERUSER),
   replication: z.string().min(1),
   router: z.string().min(1),
   token: z.string().min(1),
-  application: z.strictObject({ user: z.string(), password: z.string(), database: z.string() }).optional(),
+  application: z.looseObject({ user: z.string(), password: z.string(), database: z.string() }).optional(),
 });
 const secretsFileSchema = generationSchema.extend({
   generation: z.number().int().nonnegative().default(0),

@@ -3,39 +3,15 @@
 
 import { deserialize, serialize } from 'node:v8';
 import { formatSourceAddress, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
-import type { WriteAccess } from '@understudy/core/import';
+import { describeParseError } from '@understudy/core/schemas';
 import { readIfExists } from '@understudy/os';
-import type { Endpoint } from '@understudy/postgres/client';
-import type { ImportProgress, ImportResult, SourceSubscription } from '@understudy/postgres/external';
 import { writeFileDurably } from '@understudy/store';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ImportPlan, ImportSource } from './import-checks.ts';
-import type { SourceKnowledge } from './import-inspector.ts';
+import { getImportRecordSchema, type ImportRecord } from './import-record-schema.ts';
 import type { SourceEndpoint } from './server-url.ts';
 
 const SCHEMA = 1;
-
-export interface ImportRecord {
-  /** The ID of the member that holds the copy. */
-  readonly member: string;
-  /** The major version of the copy. */
-  readonly major: number;
-  readonly server: Omit<ImportSource, 'endpoint'>;
-  readonly tls: NonNullable<Endpoint['tls']> | null;
-  readonly plan: ImportPlan;
-  readonly knowledge: SourceKnowledge;
-  /** A regular expression for the names of the copy's slots. */
-  readonly pattern: string;
-  readonly access: WriteAccess;
-  readonly subscriptions: readonly SourceSubscription[];
-  /** The subscriptions that a cutover may have disabled on the source. */
-  readonly disabled: readonly SourceSubscription[];
-  readonly progress: ImportProgress;
-  /** Set when the cutover is decided: the time of its last marker, if it has one (Unix milliseconds). */
-  readonly decidedAtMs: number | null;
-  /** Set once the member's data directory is complete. A cluster may be using that directory. */
-  readonly result: ImportResult | null;
-}
 
 /** Returns null if there is no record. Throws `format-unknown`. */
 export async function readImportRecord({ importRecord }: ClusterPaths): Promise<ImportRecord | null> {
@@ -44,9 +20,9 @@ export async function readImportRecord({ importRecord }: ClusterPaths): Promise<
   try {
     const { schema, record } = deserialize(Buffer.from(text, 'base64')) as { schema: number; record: ImportRecord };
     if (schema !== SCHEMA) throw new Error('another version has written it');
-    return record;
+    return getImportRecordSchema(record.plan.logicalCopy !== null).parse(record);
   } catch (error) {
-    throw new UnderstudyError('format-unknown', { what: importRecord, why: (error as Error).message });
+    throw new UnderstudyError('format-unknown', { what: importRecord, why: describeParseError(error) });
   }
 }
 

@@ -46,7 +46,8 @@ import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts
 import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';
-import { createImportRecordWriter, type ImportRecord, readImportRecord } from './import-record.ts';
+import { createImportRecordWriter, readImportRecord } from './import-record.ts';
+import type { ImportRecord } from './import-record-schema.ts';
 import { CutoverWriters } from './import-writers.ts';
 
 const MAX_PRINTED_DIFFERENCES = 50;

@@ -57,6 +57,14 @@ describe('inspecting a directory', () => {
     expect(await inspectClusterDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
   });
 
+  test('ours: a newer release has added fields to the marker', async () => {
+    const p = paths();
+    await ensureTraversableDirectory(p.root);
+    const former = { provider: 'embedded', major: 17 };
+    writeFileSync(p.marker, JSON.stringify({ ...MARKER, added: 1, formerBinaries: [{ ...former, added: 1 }] }));
+    expect(await inspectClusterDirectory(p)).toEqual({ kind: 'ours', marker: { ...MARKER, formerBinaries: [former] } });
+  });
+
   test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', async name => {
     const p = paths();
     await ensureTraversableDirectory(p.root);
@@ -82,7 +90,7 @@ describe('inspecting a directory', () => {
     ['truncated', '{"schema":1,', 'state-corrupt'],
     ['empty', '', 'state-corrupt'],
     ['without a schema version', '{}', 'state-corrupt'],
-    ['with an unknown key', JSON.stringify({ ...MARKER, extra: 1 }), 'state-corrupt'],
+    ['with a field of another type', JSON.stringify({ ...MARKER, major: '18' }), 'state-corrupt'],
     ['null', 'null', 'state-corrupt'],
     ['from a newer version', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
   ])('a marker that is %s is refused and left alone', async (_what, content, code) => {

@@ -68,3 +68,11 @@ test("a file rotated twice still has the generation in use, and keeps the superu
   expect(new Set(all.flatMap(({ replication, router, token }) => [replication, router, token])).size).toBe(9);
   expect(all[2]!.superuser).toBe(first.superuser);
 });
+
+test('the fields that a newer release has added are accepted, and survive a rotation', async () => {
+  const path = join(testDirectory(), 'secrets.json');
+  const added = { added: 'a', application: { user: 'shop', password: 'b', database: 'shop', added: 'c' } };
+  writeFileSync(path, JSON.stringify({ ...(await createSecrets(path)), ...added }));
+  await rotateSecrets(path);
+  expect(await readSecretGenerations(path)).toMatchObject({ newest: added, earlier: [added] });
+});
