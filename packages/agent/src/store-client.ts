@@ -266,7 +266,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     installedVersion,
     JSON.stringify([report.collations, report.usedLibraries, report.neededLibraries, report.missingLibraries]),
     sight?.reached.join(),
-    sight?.refused?.join(),
+    sight?.refused.join(),
     sight?.lost.join(),
     report.source?.servers.map(({ host, port, role }) => `${host}:${port} ${role}`).join(),
     report.source?.faults.some(({ hasAnswered }) => hasAnswered),

@@ -2,7 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { dirname } from 'node:path';
-import { type FileHandle, open, rename, rm } from './fs.ts';
+import { open, rename, rm } from './fs.ts';
 
 export interface ReplaceFileOptions {
   /** The default is 0600. The umask does not apply. */
@@ -38,15 +38,7 @@ export async function replaceFile(path: string, content: string | Buffer, option
 
 /** Makes creations, renames and removals in a directory durable. */
 export async function syncDirectory(path: string): Promise<void> {
-  let directory: FileHandle;
-  try {
-    directory = await open(path, 'r');
-  } catch (error) {
-    // Windows cannot open directories, and does not need this sync.
-    const { code } = error as NodeJS.ErrnoException;
-    if (code === 'EISDIR' || code === 'EPERM') return;
-    throw error;
-  }
+  const directory = await open(path, 'r');
   try {
     await directory.sync();
   } finally {

@@ -12,7 +12,7 @@ import type { ClientTlsOptions } from './auth/client-tls.ts';
  * because the proxy logs in to the servers with the keys from the client's login.
  */
 export type VerifierSource =
-  /** The function understudy.user_secret, which the router's role may call. */
+  /** The function understudy.user_secret, which the router's role may call. On members, pg_authid is read instead. */
   | { readonly kind: 'function' }
   /** pg_authid, which the router's role must be allowed to read. */
   | { readonly kind: 'catalog' }

@@ -167,14 +167,6 @@ test.each(['proxy.poolSzie', 'proxi.poolSize', 'routing.poolSize', 'poolSize'])(
 test.each([
   ['postgres.statement_timeout', "the setting's name is statement_timeout"],
   ['understudy.consistency', "the cluster's setting is consistency"],
-  ['failover.heartbeatMs', 'from failover.leaseMs'],
 ])('G19: `config set` refuses %s, which would do nothing', (name, advice) =>
   expect(change(name, '30')).rejects.toThrow(advice),
 );
-
-test('G19: a setting of an earlier release in the file is reported until it is removed', async () => {
-  writeFileSync(file(), 'failover: { heartbeatMs: 10000 }');
-  await cluster.waitForStatus('a warning', ({ settingsWarning }) => /failover.heartbeatMs/.test(settingsWarning ?? ''));
-  writeFileSync(file(), '');
-  await cluster.waitForStatus('no warning', ({ settingsWarning }) => settingsWarning === undefined);
-});

@@ -609,12 +609,6 @@ export const ERROR_CATALOG = {
     action: 'See `journalctl -xe`. When the problem is solved, run the command again: it continues where it stopped.',
     exit: 'error',
   },
-  'adopted-server': {
-    message: 'The cluster in {path} has an adopted server, which this version of Understudy cannot manage.',
-    action:
-      'Nothing was touched. Release the server with the version that adopted it. Then import it into a new directory; see docs/operating/existing-servers.md.',
-    exit: 'refused',
-  },
   'plain-data-directory': {
     message: '{path} is a PostgreSQL data directory, not an Understudy cluster.',
     action:

@@ -13,7 +13,7 @@ export const SEQUENCE_REQUEST_LOCK_CLASS = 0x55_53_45_51;
 /** Returns which sequences the rule's primary has yet to advance, or null if none. */
 export function getDueSequenceAdvance({ term, established, sequenceAdvance }: QuorumRule): SequenceAdvanceScope | null {
   if (sequenceAdvance?.term === term) return sequenceAdvance.scope;
-  // Older versions record nothing, and finish the work before they establish the term.
+  // A term that records nothing begins with a full advance.
   return established ? null : 'all';
 }
 

@@ -155,7 +155,7 @@ export const getLoginRefusal = (server: ServerReport | null): LoginRefusal | und
 export interface FaultDuration {
   /** The time that counts against timeouts. It is weighted by the fault's likely cause, so it is never displayed. */
   readonly forMs: number;
-  /** The time that has passed. Earlier builds do not report it. */
+  /** The time that has passed. Absent if `forMs` is not weighted. */
   readonly elapsedMs?: number;
 }
 

@@ -83,17 +83,6 @@ export const SETTINGS: Readonly<Record<SettingKey, SettingDeclaration>> = {
 export const isServiceSetting = (key: string): boolean => Object.hasOwn(SERVICE_SETTINGS_TABLE, key);
 export const SETTING_KEYS = Object.keys(SETTINGS) as readonly SettingKey[];
 
-/** Settings of earlier releases. A configuration that has one still loads, with a warning. */
-export const REMOVED_SETTING_KEYS: readonly string[] = [
-  'failover.heartbeatMs',
-  'failover.streamVetoMs',
-  'failover.replicaTimeoutMs',
-];
-
-/** Returns a sentence without its full stop that says what has replaced these of `REMOVED_SETTING_KEYS`. */
-export const describeRemovedSettings = (keys: readonly string[]): string =>
-  `Understudy now derives ${keys.join(', ')} from failover.leaseMs`;
-
 const NEVER_MS = 2_000_000_000;
 
 /** Turns a timeout of 0, which means never, into 23 days, which a timer of Node.js can still hold. */

@@ -512,8 +512,8 @@ export interface PeerReachability {
   readonly silentMs: number;
   /** Members whose server accepted a connection. */
   readonly reached: readonly MemberId[];
-  /** Members whose machine refused the connection. Absent in reports from older Understudy versions. */
-  readonly refused?: readonly MemberId[];
+  /** Members whose machine refused the connection. */
+  readonly refused: readonly MemberId[];
   /** Members whose machine did not respond several times in a row. */
   readonly lost: readonly MemberId[];
 }

@@ -215,7 +215,7 @@ const schema = objectOf<MemberReport>({
   sight: objectOf<Field<'sight'>>({
     silentMs: ageMs,
     reached: texts,
-    refused: texts.optional(),
+    refused: texts,
     lost: texts,
   }).nullish(),
   unansweredMs: ageMs.optional(),

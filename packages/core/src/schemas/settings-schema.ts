@@ -18,7 +18,6 @@ import { findMisplacedSetting } from '../cluster/setting-names.ts';
 import {
   CONSISTENCY_LEVELS,
   getSetting,
-  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -249,7 +248,7 @@ export type SettingsResult =
  * with a dotted key such as `failover.leaseMs`. `autoProfile` is the meaning of `failover.profile: auto`.
  */
 export function parseSettings(value: unknown, autoProfile: FailoverProfile = 'fast'): SettingsResult {
-  const result = schema.safeParse(withoutRemovedSettings(value));
+  const result = schema.safeParse(value);
   if (!result.success) return { ok: false, issues: result.error.issues.flatMap(toSettingsIssues) };
   const parsed = result.data as Settings;
   const { profile } = parsed.failover;
@@ -259,13 +258,6 @@ export function parseSettings(value: unknown, autoProfile: FailoverProfile = 'fa
       : parsed;
   const issues = [...listSettingsConflicts(settings)];
   return issues.length > 0 ? { ok: false, issues } : { ok: true, settings };
-}
-
-function withoutRemovedSettings(value: unknown): unknown {
-  const { failover } = (value ?? {}) as { readonly failover?: unknown };
-  if (typeof failover !== 'object' || failover === null || Array.isArray(failover)) return value;
-  const kept = Object.entries(failover).filter(([name]) => !REMOVED_SETTING_KEYS.includes(`failover.${name}`));
-  return { ...(value as object), failover: Object.fromEntries(kept) };
 }
 
 /** Lists the values that are valid individually but conflict with each other. */

@@ -93,8 +93,7 @@ const standby = z.looseObject({
 
 /**
  * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
- * and written back with every change. A format change that older versions must not ignore has to increment the state's
- * `schema` field instead. The new format is written only when all members support it.
+ * and written back with every change. docs/internals/formats.md has the rule for changing the state.
  */
 const schema = z.looseObject({
   schema: z.literal(1),

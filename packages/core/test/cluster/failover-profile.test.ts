@@ -7,12 +7,7 @@ it.each([
   [undefined, 'tolerant', [8000, 250, 4000, 10_000]],
   [{ profile: 'fast' }, 'tolerant', [1000, 250, 1500, 5000]],
   [{ profile: 'tolerant', leaseMs: '500' }, 'fast', [500, 125, 1500, 5000]],
-  // An earlier release had these settings.
-  [
-    { leaseMs: 30_000, heartbeatMs: 10_000, streamVetoMs: 1, replicaTimeoutMs: 1 },
-    'fast',
-    [30_000, 250, 15_000, 37_500],
-  ],
+  [{ leaseMs: 30_000 }, 'fast', [30_000, 250, 15_000, 37_500]],
 ] as const)('the timings of %j where auto is %s', (failover, autoProfile, expected) => {
   const result = parseSettings({ failover }, autoProfile);
   const [leaseMs, heartbeatMs, streamVetoMs, replicaTimeoutMs] = expected;

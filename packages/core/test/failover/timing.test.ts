@@ -92,7 +92,7 @@ describe('a silent primary on an overloaded machine', () => {
     [6500, 'reached', ['change-store']],
     [1500, 'refused', ['change-store']],
   ])('after %i ms, with its port %s', (silentMs, outcome, expected) => {
-    const sight = { silentMs, reached: [], lost: [], [outcome]: ['n1'] };
+    const sight = { silentMs, reached: [], refused: [], lost: [], [outcome]: ['n1'] };
     const reports = [
       report('n1', primary(), { isOverloaded: true }),
       report('n2', replica({ followsAs: 'n2_t7' }), { sight }),

@@ -55,7 +55,7 @@ export function buildHealthNotices(
   ];
 }
 
-function resourceWarningNotice({ code, title = code, member, message }: ResourceWarning): HealthNotice {
+function resourceWarningNotice({ title, member, message }: ResourceWarning): HealthNotice {
   return { severity: 'warning', title: member === null ? `${title}.` : `${title} on ${member}.`, text: message };
 }
 

@@ -11,48 +11,34 @@ import { queryPrepared } from '../client/prepared.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { LAST_RECORD_END_SQL } from './last-record-end.ts';
 
-const USER_SECRET_SQL =
-  'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
-
 const LAST_RECORD_END = 'last_record_end(pg_catalog.int4, pg_catalog.pg_lsn)';
 
 /** The catalogs that the router reads for each client login. */
 const LOGIN_CATALOGS = ['pg_authid', 'pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
-/**
- * Idempotent statements that grant the router's role its privileges and create `understudy.user_secret(name)`, which
- * returns a user's SCRAM verifier to the routers of earlier versions. The function is SECURITY DEFINER with a fixed
- * search_path, and only the router may call it.
- */
+/** Idempotent statements that grant the router's role its privileges. */
 const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   `GRANT pg_monitor TO ${ROUTER_ROLE}`,
   'CREATE SCHEMA IF NOT EXISTS understudy',
   'REVOKE ALL ON SCHEMA understudy FROM PUBLIC',
-  `CREATE OR REPLACE FUNCTION understudy.user_secret(user_name pg_catalog.name, OUT verifier pg_catalog.text, OUT valid_until pg_catalog.timestamptz, OUT can_login pg_catalog.bool)
-     RETURNS SETOF pg_catalog.record LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-     AS $$${USER_SECRET_SQL}$$`,
-  'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
   `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
-  `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
   // PUBLIC can read all but pg_authid by default, but a hardening script may revoke that privilege.
   `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
   `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
 /**
- * Returns the statements that create the `understudy` schema in the agent database, with three functions:
+ * Returns the statements that create the `understudy` schema in the agent database, with two functions:
  *
- * 1. `user_secret(name)`, which the router calls. The agent role owns it.
- * 2. `restore_agent()`, which makes the agent role a superuser again. It runs as the bootstrap superuser (OID 10),
+ * 1. `restore_agent()`, which makes the agent role a superuser again. It runs as the bootstrap superuser (OID 10),
  *    because PostgreSQL does not allow that role to lose its privileges. Only the agent role and the replication role
  *    may call it.
- * 3. `last_record_end(timeline, flushed)`, which the router calls on replicas. The agent role owns it.
+ * 2. `last_record_end(timeline, flushed)`, which the router calls on replicas. The agent role owns it.
  */
 export function managedSchemaStatements(agentVerifier: string): readonly string[] {
   return [
     ...ROUTER_SETUP_STATEMENTS,
     `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
-    `ALTER FUNCTION understudy.user_secret(pg_catalog.name) OWNER TO ${AGENT_ROLE}`,
     `CREATE OR REPLACE FUNCTION understudy.last_record_end(timeline pg_catalog.int4, flushed pg_catalog.pg_lsn) RETURNS pg_catalog.pg_lsn
        LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$${LAST_RECORD_END_SQL}$$`,
     `REVOKE ALL ON FUNCTION understudy.${LAST_RECORD_END} FROM PUBLIC`,
@@ -136,10 +122,9 @@ const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS 
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
   FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
 
-/** Selects one of the router's functions if it is intact, and the router may call it. */
-const selectRouterFunction = (name: string, body: string): string =>
-  `SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
-    WHERE n.nspname = 'understudy' AND p.proname = '${name}' AND p.prosrc = $$${body}$$ AND p.prosecdef AND p.proowner = pg_catalog.to_regrole('${AGENT_ROLE}')
+/** Selects `last_record_end` if it is intact, and the router may call it. */
+const ROUTER_FUNCTION_SQL = `SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
+    WHERE n.nspname = 'understudy' AND p.proname = 'last_record_end' AND p.prosrc = $$${LAST_RECORD_END_SQL}$$ AND p.prosecdef AND p.proowner = pg_catalog.to_regrole('${AGENT_ROLE}')
       AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', n.oid, 'USAGE') AND pg_catalog.has_function_privilege('${ROUTER_ROLE}', p.oid, 'EXECUTE')`;
 
 /**
@@ -150,8 +135,7 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
     AND ${LOGIN_CATALOGS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = 'understudy' AND p.proname = 'restore_agent' AND p.prosecdef AND p.proowner = 10) AND EXISTS (
-    ${selectRouterFunction('user_secret', USER_SECRET_SQL)}) AND EXISTS (
-    ${selectRouterFunction('last_record_end', LAST_RECORD_END_SQL)}) AS well,
+    ${ROUTER_FUNCTION_SQL}) AS well,
     (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
 
 /**
@@ -205,7 +189,7 @@ export class ManagedObjectReconciler {
     // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated.
     // Otherwise a call would reset the role to a password from before a rotation.
     if (!functions || !this.#isIntactAndHasPassword(functions, { name: 'restore_agent()', password })) {
-      const dropStatements = ['user_secret(pg_catalog.name)', 'restore_agent()', LAST_RECORD_END].map(
+      const dropStatements = ['restore_agent()', LAST_RECORD_END].map(
         signature => `DROP FUNCTION IF EXISTS understudy.${signature}`,
       );
       for (const statement of [...dropStatements, ...managedSchemaStatements(createScramVerifier(password))])

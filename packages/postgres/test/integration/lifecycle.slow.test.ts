@@ -51,7 +51,9 @@ describe.each(availableProviders())('a single server from the %s provider', kind
   test('lets only the router read password verifiers', async () => {
     await sql(member, "CREATE ROLE alice LOGIN PASSWORD 'wonderland'");
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
-    const { rows } = await router.query("SELECT * FROM understudy.user_secret('alice')");
+    const { rows } = await router.query(
+      "SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login FROM pg_authid WHERE rolname = 'alice'",
+    );
     await router.end();
     expect(rows).toEqual([{ verifier: expect.stringMatching(/^SCRAM-SHA-256\$/), valid_until: null, can_login: true }]);
     await expect(connect(member, 'alice', 'wonderland', 'understudy_agent')).rejects.toThrow(
@@ -132,9 +134,9 @@ describe.each(availableProviders())('a single server from the %s provider', kind
         await dba.end();
       }
       const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
-      expect((await router.query("SELECT can_login FROM understudy.user_secret('dba')")).rows).toEqual([
-        { can_login: true },
-      ]);
+      expect((await router.query("SELECT rolcanlogin AS can_login FROM pg_authid WHERE rolname = 'dba'")).rows).toEqual(
+        [{ can_login: true }],
+      );
       await router.end();
     },
   );

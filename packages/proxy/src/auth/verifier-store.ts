@@ -76,9 +76,6 @@ const QUERIES = {
     ORDER BY s.setrole DESC, s.setdatabase DESC`),
 } as const;
 
-const MAY_READ_CATALOG_SQL = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')";
-const mayReadCatalog = new WeakMap<BackendConnection, boolean>();
-
 type Rows = (string | null)[][];
 type Lookup = (connection: BackendConnection) => Promise<Rows>;
 
@@ -402,7 +399,7 @@ export class ScramVerifierStore {
 
   async #queryRole(kind: 'function' | 'catalog', ...names: [user: string, database: string]): Promise<Answer> {
     if (kind === 'catalog') return await this.#query(QUERIES.catalog, ...names);
-    if (!this.#areServersExternal) return await this.#run(connection => queryRoleOnMember(connection, names));
+    if (!this.#areServersExternal) return await this.#query(QUERIES.member, ...names);
     if ((await this.#query(QUERIES.isFunctionTrusted)).rows[0]?.[0] === 't')
       return await this.#query(QUERIES.function, ...names);
     const message = 'understudy.user_secret is missing, or it or its schema belongs to a less privileged role';
@@ -512,13 +509,6 @@ export class ScramVerifierStore {
     });
     return connection;
   }
-}
-
-/** The function costs the primary more than the catalog, but the agents of earlier versions grant nothing else. */
-async function queryRoleOnMember(connection: BackendConnection, names: readonly string[]): Promise<Rows> {
-  if (!mayReadCatalog.has(connection))
-    mayReadCatalog.set(connection, (await connection.query(MAY_READ_CATALOG_SQL))[0]?.[0] === 't');
-  return await (mayReadCatalog.get(connection) ? QUERIES.member : QUERIES.function).run(connection, names);
 }
 
 function parseRoleRecord([row]: Rows): RoleRecord | null {

@@ -5,6 +5,7 @@ import { createPolledTopology, type ServerDiscoveryConfig } from '@understudy/ro
 import pg from 'pg';
 import { CREDENTIALS, type Sandbox, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { startTestCluster, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { ROUTER_SETUP_SQL } from '../../../server/src/machine/setup-sql.ts';
 import type { ProxyOptions } from '../../src/options.ts';
 import { ProxyServer } from '../../src/proxy-server.ts';
 
@@ -40,8 +41,9 @@ export class ExternalServers {
 
   static async open(replicaCount = 1): Promise<ExternalServers> {
     const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
-    // Only Understudy's own agents grant this.
+    // Only Understudy's own agents grant this. Other servers have the function instead.
     await sql(primary, 'REVOKE ALL ON pg_authid FROM understudy_router', 'understudy_agent');
+    await sql(primary, ROUTER_SETUP_SQL.slice(ROUTER_SETUP_SQL.indexOf('CREATE FUNCTION')), 'understudy_agent');
     return new ExternalServers(sandbox, primary, replicas);
   }
 

@@ -87,17 +87,6 @@ test.each([
   },
 );
 
-test("logins work with the grants of an earlier version's agent", async () => {
-  await sql(fixture.primary, "CREATE ROLE early LOGIN PASSWORD 'pw'");
-  await visit('early', []);
-  await sql(fixture.primary, 'REVOKE SELECT ON pg_authid FROM understudy_router', 'understudy_agent');
-  onTestFinished(
-    async () => void (await sql(fixture.primary, 'GRANT SELECT ON pg_authid TO understudy_router', 'understudy_agent')),
-  );
-  await sql(fixture.primary, "ALTER ROLE early PASSWORD 'new'");
-  expect(await visit('early', ['SELECT current_user'], 'new')).toEqual([{ current_user: 'early' }]);
-});
-
 describe('while the replica lags, the very next login sees', () => {
   beforeAll(async () => {
     await sql(fixture.primary, 'CREATE DATABASE shop');

@@ -42,8 +42,6 @@ export function readNextSocketChunk(socket: Socket): Promise<Buffer | null> {
   });
 }
 
-/** Other runtimes imitate the internals of Node's sockets only in part, so they get the public interface. */
-const IS_NODE = !['bun', 'deno', 'electron'].some(name => name in process.versions);
 /** Receives the bytes of all consumed sockets, until {@link copyReceivedBytes} has copied them. */
 const receivedMemory = new ArrayBuffer(64 * 1024);
 const received = Buffer.from(receivedMemory);
@@ -71,7 +69,7 @@ function copyReceivedBytes(count: number): Buffer {
  */
 export function consumeSocket(socket: Socket, listener: (chunk: Buffer) => void): void {
   socket.on('data', listener);
-  if (!IS_NODE || socket.push !== Readable.prototype.push) return;
+  if (socket.push !== Readable.prototype.push) return;
   const [buffer, callback] = (onreadFields ??= ['kBuffer', 'kBufferCb'].map(name =>
     Object.getOwnPropertySymbols(socket).find(field => field.description === name),
   ));

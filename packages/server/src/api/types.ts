@@ -132,8 +132,8 @@ export interface ResourceUsageResponse {
 export interface ResourceWarning {
   /** Such as `disk-fills`. Another version may have other codes. */
   readonly code: string;
-  /** A heading of a few words. An older version sends none. */
-  readonly title?: string;
+  /** A heading of a few words. */
+  readonly title: string;
   /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;

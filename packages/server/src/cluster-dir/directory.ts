@@ -68,7 +68,7 @@ export type ClusterDirectoryStatus =
 
 /**
  * Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing.
- * Throws `not-our-directory`, `plain-data-directory`, `adopted-server`, `state-corrupt` or `state-newer`.
+ * Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`.
  */
 export async function inspectClusterDirectory(paths: ClusterPaths): Promise<ClusterDirectoryStatus> {
   if (!(await isAccessible(paths.root))) return { kind: 'new' };
@@ -80,10 +80,6 @@ export async function inspectClusterDirectory(paths: ClusterPaths): Promise<Clus
   if (entries.every(name => early.has(name))) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!(await isAccessible(paths.marker))) throw new UnderstudyError('not-our-directory', { path: paths.root });
-  // An earlier version could keep a member's data elsewhere. Such a member must not be mistaken for an empty one.
-  const records = (await readdir(paths.members).catch(() => [])).map(id => join(paths.members, id, 'adopted.json'));
-  if (entries.includes('adopted-server.json') || (await filterAccessible(records)).length > 0)
-    throw new UnderstudyError('adopted-server', { path: paths.root });
   return { kind: 'ours', marker: await readMarker(paths.marker) };
 }
 

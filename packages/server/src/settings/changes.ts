@@ -4,11 +4,9 @@ import { isDeepStrictEqual } from 'node:util';
 import {
   type ClusterState,
   DEFAULT_SETTINGS,
-  describeRemovedSettings,
   formatSettingValue,
   getSetting,
   getSettingScope,
-  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -73,17 +71,11 @@ export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'p
   readonly actual?: Partial<Record<SettingKey, unknown>>;
 }
 
-/** Returns sentences about the configured and stored values that this release does not use, or null. */
-export function describeIgnoredSettings(
-  sources: SourcedSettings['sources'],
-  state: ClusterState | null,
-): string | null {
-  const removed = REMOVED_SETTING_KEYS.filter(key => sources.has(key));
+/** Returns sentences about the stored values that this release does not use, or null. */
+function describeIgnoredSettings(state: ClusterState | null): string | null {
   const texts = listIgnoredSharedKeys(state?.settings).map(
     key => `This release ignores the cluster's value of ${key}. Run \`understudy config unset ${key}\`.`,
   );
-  if (removed.length > 0)
-    texts.push(`${describeRemovedSettings(removed)}. Remove what the configuration says of that.`);
   return texts.join(' ') || null;
 }
 
@@ -96,7 +88,7 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     inputs.problem ??
     (conflict
       ? `${conflict} cannot be used with the cluster's tls.mode ${wanted.tls.mode}. Remove it, or run \`understudy config unset tls.mode\`.`
-      : describeIgnoredSettings(current.sources, state));
+      : describeIgnoredSettings(state));
   const values: Record<string, ProcessSetting> = {};
   for (const key of SETTING_KEYS) {
     const format = (value: unknown): string =>

@@ -1,6 +1,6 @@
 // Reads settings from UNDERSTUDY_* environment variables.
 
-import { didYouMean, REMOVED_SETTING_KEYS, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
+import { didYouMean, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
 
 const PREFIX = 'UNDERSTUDY_';
 
@@ -46,7 +46,7 @@ export function settingsFromEnvironment(
   const keysByVariable = new Map(SETTING_KEYS.map(key => [toEnvironmentVariableName(key), key]));
   const valuesByKey = new Map<string, string>();
   for (const [name, value = ''] of variables) {
-    const key = keysByVariable.get(name) ?? REMOVED_SETTING_KEYS.find(each => toEnvironmentVariableName(each) === name);
+    const key = keysByVariable.get(name);
     if (key === undefined) {
       throw new UnderstudyError('unknown-key', {
         key: name,

@@ -1,23 +1,14 @@
 // Lists the settings of a configuration file, and resolves the paths among them.
 
 import { dirname, resolve } from 'node:path';
-import {
-  getSetting,
-  REMOVED_SETTING_KEYS,
-  SETTING_KEYS,
-  SETTINGS,
-  type SettingKey,
-  withSettings,
-} from '@understudy/core/cluster';
+import { getSetting, SETTING_KEYS, SETTINGS, type SettingKey, withSettings } from '@understudy/core/cluster';
 import type { ConfigFile } from './file.ts';
 
 const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive', 'keyFile']);
 
-/** Lists the settings that a file's content has, including those of earlier releases. */
+/** Lists the settings that a file's content has. */
 export function listFileEntries(content: object): (readonly [string, unknown])[] {
-  return [...SETTING_KEYS, ...REMOVED_SETTING_KEYS]
-    .map(key => [key, getSetting(content, key)] as const)
-    .filter(([, value]) => value !== undefined);
+  return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
 }
 
 /** Returns the file's content with its paths resolved against its directory, or against `cwd` if it is a pipe. */

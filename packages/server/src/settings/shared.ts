@@ -3,7 +3,6 @@
 import {
   type ClusterState,
   type DurabilitySettings,
-  describeRemovedSettings,
   findClosestName,
   findMisplacedSetting,
   formatSettingValue,
@@ -13,7 +12,6 @@ import {
   type MemberId,
   PROFILE_LEASES_MS,
   pluralize,
-  REMOVED_SETTING_KEYS,
   SETTING_KEYS,
   SETTINGS,
   type SettingChanges,
@@ -57,8 +55,6 @@ function refuse(why: string): never {
 export function rejectMisspelledSetting(name: string): void {
   const [group = '', leaf] = name.split('.');
   if (leaf === undefined) return;
-  const removed = REMOVED_SETTING_KEYS.filter(key => key.toLowerCase() === name.toLowerCase());
-  if (removed.length > 0) refuse(describeRemovedSettings(removed));
   const misplaced = findMisplacedSetting(name.toLowerCase());
   if (misplaced !== null) refuse(`${name} ${misplaced}`);
   // An application may well have a group such as `application`.

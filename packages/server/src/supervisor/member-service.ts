@@ -185,11 +185,8 @@ export async function superviseMember(
         notifyIfDrained();
       } else if (message.topic === HEARTBEATS_TOPIC) routers.onHeartbeat(message);
       else if (message.topic === ALARMS_TOPIC) remoteAlarms.set(message.from, parseAlarms(message.content ?? []));
-      else if (message.topic === EVENTS_TOPIC && message.from !== name) {
-        const event = parseRemoteEvent(message.content);
-        // Each member logs the alarms of its own status. An earlier release also sends them.
-        if (event.kind !== 'alarm' && event.kind !== 'alarm-cleared') events.appendWithoutBroadcast(event);
-      }
+      else if (message.topic === EVENTS_TOPIC && message.from !== name)
+        events.appendWithoutBroadcast(parseRemoteEvent(message.content));
     }),
     store.watch({
       onState: ({ state }) => (state.members[name] ? notifyIfDrained() : void supervisor.stop()),

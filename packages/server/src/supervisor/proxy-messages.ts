@@ -128,11 +128,7 @@ const settingsSchema = z.object({
   problem: text.nullable(),
 });
 
-// An earlier build reports no `named`.
-const memberSettingsSchema = settingsSchema.extend({
-  role: z.literal('members'),
-  named: settingsSchema.shape.named.default({}),
-});
+const memberSettingsSchema = settingsSchema.extend({ role: z.literal('members') });
 
 /** Parses the settings that a member reports, which have the same form as a proxy's. Throws `ZodError`. */
 export const parseMemberSettings = (content: unknown): ProcessSettings => memberSettingsSchema.parse(content);

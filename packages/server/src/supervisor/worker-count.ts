@@ -82,8 +82,7 @@ export async function withWorkerCount(
 ): Promise<ProxyOptions> {
   // A refusal would keep a proxy from restarting after the server's max_connections has been lowered.
   if (options.workers !== null) return { ...options, workers: Math.min(options.workers, findMaxWorkers(options)) };
-  // Windows cannot share a port among threads.
-  if (serverHosts === null || process.platform === 'win32') return options;
+  if (serverHosts === null) return options;
   const machine = {
     cores: Math.min(availableParallelism(), await readCpuLimit()),
     memoryBytes: Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY),
@@ -99,8 +98,8 @@ async function isThisMachine(host: string): Promise<boolean> {
 }
 
 /**
- * Returns the lowest CPU limit, in cores, of this process's cgroup and its ancestors, or infinity. Older versions of
- * Node.js ignore that limit. Source: cgroups(7), and sched-bwc.rst in the kernel's documentation.
+ * Returns the lowest CPU limit, in cores, of this process's cgroup and its ancestors, or infinity. Node.js can miss
+ * the limit of an ancestor. Source: cgroups(7), and sched-bwc.rst in the kernel's documentation.
  */
 export async function readCpuLimit(root = '/'): Promise<number> {
   const read = (...path: string[]): Promise<string> => readFile(join(root, ...path), 'utf8').catch(() => '');

@@ -42,14 +42,6 @@ describe('inspecting a directory', () => {
     expect(await inspectClusterDirectory(p)).toEqual({ kind: 'new' });
   });
 
-  test.each(['adopted-server.json', 'members/n1/adopted.json'])('refused: an earlier version left %s', async file => {
-    const p = paths();
-    mkdirSync(join(p.members, 'n1'), { recursive: true });
-    await writeDirectoryMarker(p, MARKER);
-    writeFileSync(join(p.root, file), '{}');
-    await expect(inspectClusterDirectory(p)).rejects.toMatchObject({ code: 'adopted-server' });
-  });
-
   test('ours: it has the marker', async () => {
     const p = paths();
     await ensureTraversableDirectory(p.root);

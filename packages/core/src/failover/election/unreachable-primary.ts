@@ -41,13 +41,13 @@ export function isPrimaryUnreachable(view: AgentView, rule: QuorumRule, nowMs: n
 function mayStillReachPrimary(view: AgentView, id: MemberId, primary: MemberId): boolean {
   const report = getMemberReport(view, id);
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
-  return !report.sight?.lost.includes(primary) && !report.sight?.refused?.includes(primary);
+  return !report.sight?.lost.includes(primary) && !report.sight?.refused.includes(primary);
 }
 
 function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberId): boolean {
   const report = getMemberReport(view, id);
   if (report?.server.kind !== 'replica' || !report.sight) return false;
-  const { lost, refused = [], reached, silentMs } = report.sight;
+  const { lost, refused, reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
   // The replica must have stopped receiving from the primary at about the time when the primary stopped reporting. An
   // older partition is handled in `partitioned-primary.ts`. The replica must also reach at least one other member,

@@ -21,7 +21,7 @@ import {
   type ViewParts,
 } from '../view-builder.ts';
 
-const PARTITIONED: PeerReachability = { silentMs: 1800, reached: ['n2', 'n3'], lost: ['n1'] };
+const PARTITIONED: PeerReachability = { silentMs: 1800, reached: ['n2', 'n3'], refused: [], lost: ['n1'] };
 
 /** The report of a replica that is configured to stream in this term, but receives nothing. */
 const cutOff = (

@@ -13,7 +13,7 @@ import {
   type ViewParts,
 } from '../view-builder.ts';
 
-const LOST: PeerReachability = { silentMs: 700, reached: ['n2', 'n3'], lost: ['n1'] };
+const LOST: PeerReachability = { silentMs: 700, reached: ['n2', 'n3'], refused: [], lost: ['n1'] };
 const REFUSED: PeerReachability = { silentMs: 100, reached: [], refused: ['n1'], lost: [] };
 
 const [HEALTHY_PRIMARY] = healthyReports() as [MemberReport];

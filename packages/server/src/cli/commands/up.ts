@@ -7,7 +7,6 @@ import { removeUrlPassword } from '../../api/redact.ts';
 import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
-import { describeIgnoredSettings } from '../../settings/changes.ts';
 import { discardSpares, spawnSpares } from '../../supervisor/processes/spawn-program.ts';
 import { inspectLocalCluster, requireNoRunningImport } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -37,8 +36,6 @@ export async function run(
   const { path, fallbackReason } = await chooseNewClusterDirectory(loadedSettings, context.cwd);
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
-  const ignored = describeIgnoredSettings(loadedSettings.sources, null);
-  if (ignored !== null && !options.background) context.terminal.err(`warning: ${ignored}\n`);
   const json = options.json ?? false;
   let origin = await parseDataOrigin(context, options, loadedSettings.settings.backups.keyFile);
   if (origin !== null && (await hasClusterData(clusterPaths(path)))) {

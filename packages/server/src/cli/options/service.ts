@@ -2,7 +2,6 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeOutputInBackground } from '../../log/background-writer.ts';
-import { describeIgnoredSettings } from '../../settings/changes.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../settings/service.ts';
 import { type ServiceContext } from '../../supervisor/member-service.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -36,7 +35,7 @@ export async function loadServiceConfig(
 /** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */
 export function createServiceContext(
   context: CommandContext,
-  { settings, sources, name }: Pick<ServiceSettings, 'settings' | 'sources' | 'name'>,
+  { settings, name }: Pick<ServiceSettings, 'settings' | 'name'>,
   role: 'member' | 'proxy',
 ): ServiceContext {
   writeOutputInBackground();
@@ -45,7 +44,5 @@ export function createServiceContext(
     format: settings.logFormat,
     name: `${role} ${name}`,
   });
-  const ignored = describeIgnoredSettings(sources, null);
-  if (ignored !== null) log.warn(ignored);
   return { version: packageVersion(), stopSignal: context.trapInterrupts(), log, info: message => log.info(message) };
 }

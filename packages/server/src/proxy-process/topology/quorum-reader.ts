@@ -144,7 +144,7 @@ async function askForWalEnd(connection: BackendConnection, id: MemberId, timelin
   };
 }
 
-/** The agents of earlier versions do not create the function. `receivedLsn` is then safe, but may not be reached. */
+/** Only a primary can repair a dropped function. Without it, `receivedLsn` is safe, but may not be reached. */
 async function findLastRecordEnd(
   connection: BackendConnection,
   timeline: number,
