@@ -24,6 +24,7 @@ const CONDA_ENVIRONMENTS = {
   airflow: 'python=3.13 apache-airflow-core=3.1.8 sqlalchemy=2.0.51 psycopg2=2.9.11 asyncpg=0.31.0',
   libpqxx: 'libpqxx=7.10.5',
   gitea: 'gitea=1.25.5',
+  helm: 'kubernetes-helm=4.2.0',
   seaweedfs: 'seaweedfs=4.18',
   nodejs: 'nodejs=22.22.3',
 } as const;

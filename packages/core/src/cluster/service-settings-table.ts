@@ -128,7 +128,7 @@ export const SERVICE_SETTINGS_TABLE = {
     description: 'An empty cluster is created when so many members have started, and none has data. null: never.',
   },
   'restore.from': {
-    type: 'archive',
+    type: 'origin',
     default: null,
     scope: 'bootstrap',
     description: 'Archive, or postgresql:// URL of a running server, with whose data a new cluster starts.',

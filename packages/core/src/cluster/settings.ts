@@ -39,7 +39,7 @@ export const SETTING_SCOPES = {
 } as const;
 
 type TextType = 'clusterName' | 'objectName' | 'password' | 'host' | 'locale' | 'zone' | 'conninfo' | 'shellCommand';
-type PathType = 'path' | 'absolutePath' | 'archive' | 'keyFile';
+type PathType = 'path' | 'absolutePath' | 'archive' | 'origin' | 'keyFile';
 type ByName<Value> = Readonly<Record<string, Value>>;
 
 /** The values of the named types. `schemas/settings-schema.ts` validates each. */

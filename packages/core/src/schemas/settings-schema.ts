@@ -2,6 +2,7 @@
 
 import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '@understudy/sql/extensions';
 import * as z from 'zod';
+import { parseArchiveAddress } from '../cluster/archive-address.ts';
 import { parseBytes } from '../cluster/bytes.ts';
 import { parseTimeOfDay } from '../cluster/calendar.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
@@ -134,6 +135,11 @@ const duration = (min: string): z.ZodType<string> => {
   );
 };
 
+function checkArchiveAddress(value: string, context: z.RefinementCtx): void {
+  const address = parseArchiveAddress(value);
+  if (address.kind === 'invalid') context.addIssue({ code: 'custom', message: address.reason });
+}
+
 const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTypes[Name]> } = {
   clusterName: z
     .string()
@@ -177,7 +183,10 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   delay: integerIn({ min: 0, max: MAX_APPLY_DELAY_MS }),
   weight: z.coerce.number('must be a number').min(0, 'must not be negative').max(1000, 'must be at most 1000'),
   absolutePath: z.string('must be a directory').startsWith('/', 'must be an absolute path'),
-  archive: text('a directory or s3://bucket/prefix'),
+  archive: text('a directory or s3://bucket/prefix').superRefine(checkArchiveAddress),
+  origin: text('a directory or s3://bucket/prefix').superRefine((value, context) => {
+    if (!/^postgres(ql)?:\/\//.test(value)) checkArchiveAddress(value, context);
+  }),
   // A setting's value appears in reports and in the store.
   keyFile: text('a path').refine(path => !/AGE-SECRET-KEY-/i.test(path), 'must be the path of a file, not the key'),
   interval: duration('10min'),

@@ -7,6 +7,7 @@
 // - `intent` is a pending operator request, such as a switchover.
 
 import * as z from 'zod';
+import { removeArchiveLogin } from '../cluster/archive-address.ts';
 import { UPGRADE_STEPS } from '../cluster/major-upgrade.ts';
 import { MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
 import { SLOT_FILE_PATH } from '../cluster/replication-slot.ts';
@@ -255,7 +256,7 @@ const schema = z.looseObject({
   archive: z
     .looseObject({
       id: z.string().min(1),
-      to: z.string().min(1).nullable(),
+      to: z.string().min(1).overwrite(removeArchiveLogin).nullable(),
       keyFile: z.string().min(1).optional(),
       begun: z.literal(true).optional(),
       systemSinceMs: z.number().optional(),

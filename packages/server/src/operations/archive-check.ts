@@ -2,7 +2,14 @@
 
 import { setTimeout } from 'node:timers/promises';
 import { Archive, openArchiveStorage } from '@understudy/archive';
-import { type ClusterState, maxLsn, type Settings, UnderstudyError, type WalPosition } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  maxLsn,
+  redactArchiveAddress,
+  type Settings,
+  UnderstudyError,
+  type WalPosition,
+} from '@understudy/core/cluster';
 import { findArchivedLoss, listForcedCandidates, type OperationRequest } from '@understudy/core/failover';
 import { findClusterKeyFile } from '../provision/archive-config.ts';
 import type { OperationContext } from './context.ts';
@@ -27,7 +34,7 @@ export async function requireNoArchivedLoss(
     (error: Error) => {
       throw new UnderstudyError(
         'archive-ahead',
-        { path, why: `it cannot be read (${error.message})` },
+        { path: redactArchiveAddress(path), why: `it cannot be read (${error.message})` },
         { cause: error },
       );
     },

@@ -4,7 +4,7 @@
 import { join } from 'node:path';
 import type { RecoveryStopPoint } from '@understudy/archive';
 import { estimateRestoreBytes } from '@understudy/archive';
-import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, parseArchiveAddress, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
 import { existsSync, readdirSync, readFileSync, rmSync } from '@understudy/os/fs';
@@ -417,6 +417,12 @@ async function applySettingsToState(
   const standby = resolveStandbySpec(state, settings, sources.get('standby.of'), path);
   const durability = configureDurability(state, settings, sources.keys());
   const archive = resolveArchiveSpec(state.archive, settings);
+  // An earlier release may have stored an address that is invalid now.
+  const address = archive?.to ? parseArchiveAddress(archive.to) : null;
+  if (address?.kind === 'invalid') {
+    const why = `must be given again, because the address that the cluster has stored ${address.reason}`;
+    throw new UnderstudyError('bad-option', { option: '--backups-to', why, command: 'up' });
+  }
   if (archive !== state.archive) await assertArchiveNotOwnedByOtherCluster(archive);
   const next = {
     ...withMemberPorts(state, ports),

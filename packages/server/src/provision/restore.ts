@@ -15,7 +15,14 @@ import {
   openArchiveStorage,
 } from '@understudy/archive';
 import type { RecoveryTarget } from '@understudy/core/archive';
-import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  type Lsn,
+  lagBytes,
+  redactArchiveAddress,
+  type Settings,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { resetStateForRestore } from '@understudy/core/failover';
 import { chownToAccount, restrictPermissions } from '@understudy/os';
 import { copyFileSync, existsSync, readdirSync, rm } from '@understudy/os/fs';
@@ -114,7 +121,7 @@ async function useClusterArchive(
   const from = state.archive?.to;
   if (!from) throw new UnderstudyError('no-archive', { path: paths.root });
   const keyFile = resolveKeyFile(state.archive, namedKeyFile);
-  await translateArchiveErrors(from, async () => {
+  await translateArchiveErrors(redactArchiveAddress(from), async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from, keyFile));
     if (archive === null) return;
     if (archive.owner.id !== state.archive?.id) throw foreignArchiveError(from, archive.owner.cluster, 'one-machine');

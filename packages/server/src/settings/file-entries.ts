@@ -1,10 +1,17 @@
 // Lists the settings of a configuration file, and resolves the paths among them.
 
 import { dirname, resolve } from 'node:path';
-import { getSetting, SETTING_KEYS, SETTINGS, type SettingKey, withSettings } from '@understudy/core/cluster';
+import {
+  getSetting,
+  parseArchiveAddress,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+  withSettings,
+} from '@understudy/core/cluster';
 import type { ConfigFile } from './file.ts';
 
-const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive', 'keyFile']);
+const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'keyFile']);
 
 /** Lists the settings that a file's content has. */
 export function listFileEntries(content: object): (readonly [string, unknown])[] {
@@ -24,5 +31,7 @@ function isPath(key: string, value: unknown): value is string {
   if (typeof value !== 'string' || value === '' || !Object.hasOwn(SETTINGS, key)) return false;
   const { type } = SETTINGS[key as SettingKey];
   if (type === 'keyFile' && value === 'none') return false;
-  return PATH_TYPES.has(type) && !(type === 'archive' && /^none$|^\w+:\/\//.test(value));
+  if (type === 'archive' || type === 'origin')
+    return value !== 'none' && parseArchiveAddress(value).kind === 'directory';
+  return PATH_TYPES.has(type);
 }

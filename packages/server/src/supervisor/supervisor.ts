@@ -10,6 +10,7 @@ import {
   type MemberId,
   type MemberReport,
   type MemberSpec,
+  redactArchiveAddress,
   type SoftwareList,
   type StoreListener,
   toFailoverConfig,
@@ -302,7 +303,7 @@ export class Supervisor {
       replicas: Object.keys(state.members).length - 1,
       postgresMajor: provider.version.major,
       binDir: this.#options.settings.binDir && provider.binDirectory,
-      'backups.to': state.archive?.to,
+      'backups.to': state.archive?.to && redactArchiveAddress(state.archive.to),
       ...(keyFile && { 'backups.keyFile': keyFile }),
     };
     const inputs = {

@@ -10,6 +10,15 @@
 {{- range $key, $_ := pick .Values.settings "port" "memberPort" "httpPort" "host" "httpHost" "data" "replicas" }}
 {{- fail (printf "settings.%s cannot be set, because the chart determines it" $key) }}
 {{- end }}
+{{- /* A member checks the whole address. These mistakes are refused before a ConfigMap can show a secret. */}}
+{{- $origin := .Values.restore.from | default "" | toString }}
+{{- range $key, $address := dict "settings.backups.to" (dig "backups" "to" "" .Values.settings | toString) "restore.from" (regexMatch "^postgres(ql)?://" $origin | ternary "" $origin) }}
+{{- if and (regexMatch "^[^/]*:" $address) (not (hasPrefix "s3://" $address)) }}
+{{- fail (printf "%s must be s3://bucket/prefix, or s3://bucket/prefix?endpoint=https://host for a store other than Amazon S3" $key) }}
+{{- else if regexMatch "(?i)^s3://([^/?]*(:.*)?@|.*[?&](endpoint=[^&]*(@|%40)|[^=&]*(access|secret|token|passw|credential)[^=&]*=))" $address }}
+{{- fail (printf "%s must not contain credentials: put AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY into a Secret that member.envFrom names" $key) }}
+{{- end }}
+{{- end }}
 {{- /* With --reuse-values, a release of an earlier chart lacks this value. */}}
 {{- $keySecret := (.Values.backupKey).secret }}
 {{- $sets := dict "m" (print .Release.Name "-member") "r" (print .Release.Name "-replica") }}

@@ -90,7 +90,7 @@ function parseRestoreOptions({ from, at, backup, follow }: InitOptions, cwd: str
   const target = parseRecoveryTargetOption(at ?? 'latest', '--at', 'init');
   return {
     restore: {
-      from: resolveArchiveUrlOrPath(from, cwd),
+      from: resolveArchiveUrlOrPath(from, cwd, '--from', 'init'),
       at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest'),
       ...(backup !== undefined && { backup }),
     },

@@ -158,7 +158,7 @@ async function parseDataOrigin(
   const { resolveKeyFile } = await import('../../provision/archive-config.ts');
   return {
     kind: 'archive',
-    from: resolveArchiveUrlOrPath(from, cwd),
+    from: resolveArchiveUrlOrPath(from, cwd, '--from', 'up'),
     keyFile: resolveKeyFile(undefined, namedKeyFile),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
     backupId: backup,

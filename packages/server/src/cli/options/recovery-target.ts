@@ -2,7 +2,7 @@
 
 import { resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
-import { UnderstudyError } from '@understudy/core/cluster';
+import { parseArchiveAddress, UnderstudyError } from '@understudy/core/cluster';
 
 /** Parses a recovery target such as `10m-ago`, using this machine's clock and time zone. Throws `bad-option`. */
 export function parseRecoveryTargetOption(text: string, option: string, command: string): RecoveryTarget {
@@ -14,8 +14,10 @@ export function parseRecoveryTargetOption(text: string, option: string, command:
 
 /**
  * Returns the archive's location in absolute form. A URL is returned unchanged, and a directory path is resolved
- * against `cwd`.
+ * against `cwd`. Throws `bad-option`.
  */
-export function resolveArchiveUrlOrPath(address: string, cwd: string): string {
-  return /^[a-z0-9]+:\/\//.test(address) ? address : resolve(cwd, address);
+export function resolveArchiveUrlOrPath(address: string, cwd: string, option: string, command: string): string {
+  const parsed = parseArchiveAddress(address);
+  if (parsed.kind === 'invalid') throw new UnderstudyError('bad-option', { option, why: parsed.reason, command });
+  return parsed.kind === 'directory' ? resolve(cwd, address) : address;
 }

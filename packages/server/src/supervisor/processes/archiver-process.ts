@@ -11,7 +11,7 @@ import {
   type MessageToArchiver,
 } from '@understudy/archive';
 import type { ArchiveStatus } from '@understudy/core/archive';
-import type { Store, UnsavedEvent } from '@understudy/core/cluster';
+import { parseArchiveAddress, redactArchiveAddress, type Store, type UnsavedEvent } from '@understudy/core/cluster';
 import { type IpcLink, openChannel } from '@understudy/store';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
 import { SupervisedProcess, type SupervisedProcessOptions } from './supervised-process.ts';
@@ -100,9 +100,14 @@ export class ArchiverProcess {
     if (this.#missedHeartbeats < MAX_MISSED_HEARTBEATS) return;
     this.#missedHeartbeats = 0;
     const { archiver, logDirectory } = this.#options;
-    const why = `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
+    // An earlier release may have stored an address that is invalid now.
+    const address = parseArchiveAddress(archiver.location);
+    const why =
+      address.kind === 'invalid'
+        ? `backups.to ${address.reason}`
+        : `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
     this.#status = {
-      to: archiver.location.replace(/\?.*/s, ''),
+      to: redactArchiveAddress(archiver.location).replace(/\?.*/s, ''),
       ...UNKNOWN_CONTENTS,
       ...this.#status,
       state: 'failing',

@@ -43,19 +43,19 @@ export async function resolveBackupLocation(
   const state =
     paths && (existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths));
   const clusterArchive = state?.archive?.to;
-  const configured = paths && !state ? await findConfiguredArchive(context) : null;
+  const configured = paths && !state && named === undefined ? await findConfiguredArchive(context) : null;
   if (paths && options.data !== undefined && !existsSync(paths.root) && (named ?? configured) === null)
     throw new UnderstudyError('no-cluster', { path: paths.root });
   const base = named === undefined ? await findProjectDirectory(context.cwd) : context.cwd;
-  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? configured ?? DEFAULT_BACKUP_DIRECTORY, base);
+  const place = named ?? clusterArchive ?? configured ?? DEFAULT_BACKUP_DIRECTORY;
+  const address = resolveArchiveUrlOrPath(place, base, named === undefined ? 'backups.to' : 'the place', 'backup');
   const keyFile = resolveKeyFile(state?.archive, await findNamedKeyFile(context, 'backup', options));
   return { address, isClusterArchive: address === clusterArchive, keyFile, state };
 }
 
 async function findConfiguredArchive(context: CommandContext): Promise<string | null> {
-  // `findLocalCluster` has warned of an invalid file.
-  const config = await loadCommandSettings(context, 'backup').catch(() => null);
-  return (config && resolveArchiveSpec(undefined, config.settings)?.to) ?? null;
+  const { settings } = await loadCommandSettings(context, 'backup');
+  return resolveArchiveSpec(undefined, settings)?.to ?? null;
 }
 
 /** Returns the address of the folder `name` at `address`, with the same options if that is a bucket. */
