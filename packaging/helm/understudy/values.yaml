@@ -37,6 +37,8 @@ backupKey:
 restore:
   from: ""
   at: latest
+  # True if that archive is not encrypted, although `backupKey` encrypts the new one.
+  plain: false
 
 tls:
   # More host names for the generated certificate of the Service, such as that of a load balancer.

@@ -147,5 +147,11 @@ export const SERVICE_SETTINGS_TABLE = {
   },
   'restore.at': { type: 'text', default: 'latest', scope: 'bootstrap', description: 'Time to which it is restored.' },
   'restore.backup': { type: 'text', default: null, scope: 'bootstrap', description: 'Base backup to start from.' },
+  'restore.plain': {
+    type: 'boolean',
+    default: false,
+    scope: 'bootstrap',
+    description: 'That archive is not encrypted, although `backups.keyFile` encrypts the new one.',
+  },
   'restore.by': { type: 'memberId', default: null, scope: 'bootstrap', description: 'Member that fetches the data.' },
 } as const;

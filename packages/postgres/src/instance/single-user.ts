@@ -72,9 +72,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
   throw new PostgresError('initdb-failed', `setting the roles in ${directory} failed`, { detail: log.trim() });
 }
 
-/** Quotes a generated password as an SQL literal. Throws RangeError if it contains a backslash or a line break. */
+/** Quotes a password as an SQL literal that ends neither a dollar-quoted block nor the statement's input. */
 export function quotePasswordLiteral(value: string): string {
-  if (value.includes('\\') || value.includes('\n'))
-    throw new RangeError('a generated password holds no backslash and no line break');
-  return `'${value.replace(/'/g, "''")}'`;
+  return `E'${value.replaceAll(/['\\$\n]/g, character => `\\x${Buffer.from(character).toString('hex')}`)}'`;
 }

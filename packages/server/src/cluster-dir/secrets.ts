@@ -77,12 +77,15 @@ export function generatePassword(): string {
 }
 
 /** Returns the passwords of a new cluster with the application's login. The defaults are those of Docker's image. */
-export function generatePasswordsWithLogin(settings: Settings): Omit<ClusterSecrets, 'token'> {
+export function generatePasswordsWithLogin(
+  settings: Settings,
+  superuserRole: string = DEFAULT_SUPERUSER,
+): Omit<ClusterSecrets, 'token'> {
   const user = settings.user ?? DEFAULT_SUPERUSER;
   const password = settings.password ?? generatePassword();
   return {
-    superuser: user === DEFAULT_SUPERUSER ? password : generatePassword(),
-    superuserRole: DEFAULT_SUPERUSER,
+    superuser: user === superuserRole ? password : generatePassword(),
+    superuserRole,
     replication: generatePassword(),
     router: generatePassword(),
     application: { user, password, database: settings.database ?? user },

@@ -36,7 +36,7 @@ export interface ClusterLayout {
   readonly postgresMajor?: number | undefined;
   /** The archive or the running server from which the new cluster gets its data. Absent if the cluster starts empty. */
   readonly restore?:
-    | { readonly from: string; readonly at: string; readonly backup?: string }
+    | { readonly from: string; readonly at: string; readonly backup?: string; readonly plain?: true }
     | { readonly from: string; readonly passwordFile: string; readonly follow: boolean };
 }
 

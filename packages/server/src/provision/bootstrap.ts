@@ -132,7 +132,7 @@ async function restoreData(
   signal: AbortSignal,
 ): Promise<{ readonly systemId: string; readonly configuration: RestoredConfiguration | null }> {
   await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings), getMemberForm(config));
-  const keyFile = resolveKeyFile(undefined, config.settings.backups.keyFile);
+  const keyFile = config.settings.restore.plain ? null : resolveKeyFile(undefined, config.settings.backups.keyFile);
   const origin = isConnectionUrl(from)
     ? null
     : await resolveDataOrigin({ kind: 'archive', from, keyFile, target: at, backupId: backup });
@@ -158,6 +158,7 @@ async function restoreData(
     await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
     configuration = (await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal }))!
       .configuration;
+    onProgress(`the superuser ${spec.credentials.superuserRole} now has the password in ${config.secretsPath}`);
   } else await importIntoMember(config, from, prepareSpec, { progress, paths, signal });
   return { systemId: (await readControlFile(dataDirectory)).systemId, configuration };
 }

@@ -65,6 +65,7 @@ import {
 } from './origin.ts';
 import { removeStagedRestore } from './restore.ts';
 import { withRestoredConfiguration } from './restored-configuration.ts';
+import { restoreApplicationLogin } from './restored-login.ts';
 import {
   initialStandbyClusterState,
   readStandbySourceAndSecrets,
@@ -283,12 +284,13 @@ async function createOrResumeCluster(
     await applySettingsToState(existing.store, loadedSettings, paths.root, ports);
     return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
-  const passwords = hasChosenDatabase
-    ? generatePasswordsWithLogin(settings)
-    : (await readStandbySourceAndSecrets(settings)).secrets;
   const superuserRole = (origin?.kind === 'server' ? origin.server : origin)?.superuserRole;
+  const passwords =
+    hasChosenDatabase || (origin?.kind === 'archive' && settings.password !== null)
+      ? generatePasswordsWithLogin(settings, superuserRole)
+      : (await readStandbySourceAndSecrets(settings)).secrets;
   // A copy that continues may already have the passwords.
-  const secrets = resumesCopy
+  let secrets = resumesCopy
     ? await readSecrets(paths.secrets)
     : await createSecrets(paths.secrets, superuserRole, passwords);
   const members = ports.members.map((port, i) => createMemberSpec(`n${i + 1}`, settings.host, port));
@@ -337,6 +339,15 @@ async function createOrResumeCluster(
         );
       throw error;
     }));
+  if (origin?.kind === 'archive') {
+    if (secrets.application) {
+      const application = await restoreApplicationLogin(spec, secrets.application, progress);
+      secrets = await createSecrets(paths.secrets, superuserRole, { ...secrets, application });
+    }
+    const where = selectApplicationLogin(secrets).user === secrets.superuserRole ? '`understudy url`' : paths.secrets;
+    const message = `the superuser ${secrets.superuserRole} has a new password: see ${where}`;
+    if (secrets.superuser !== settings.password) progress({ kind: 'step', step: 'restore', state: 'done', message });
+  }
   const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);
   const creation = { initdb: true, members: 1 + replicaIds.length };
   // Agents choose the first primary only if a single member has data.

@@ -6,6 +6,7 @@ import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
 import { ApiClient } from '../../src/cli/client/api-client.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
 import { HELP_GROUPS } from '../../src/cli/program/help-groups.ts';
+import { loadServiceSettings } from '../../src/settings/service.ts';
 import { FakeClusterFacade } from '../api/facade.ts';
 import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
@@ -43,6 +44,14 @@ it.each<[string[], Record<string, string>, string]>([
 ])('destroy %j with the invalid variables %j ends with %s', async (args, env, code) => {
   const { err } = await understudy(['destroy', '--dry-run', '--json', ...args], env);
   expect(JSON.parse(err)).toMatchObject({ error: { code } });
+});
+
+it('init --from-plain writes restore.plain, and says that the superuser gets a new password', async () => {
+  const init = ['init', '--machines', '10.0.0.1', '--out', 'restored', '--from-plain'];
+  expect((await understudy(init)).err).toContain('needs --from with an archive');
+  expect((await understudy([...init, '--from', '/mnt/backups'])).err).toContain('superuser gets a new password');
+  const { settings } = await loadServiceSettings(join(directory, 'restored', '10.0.0.1'), 'member.yaml', {});
+  expect(settings.restore).toMatchObject({ from: '/mnt/backups', plain: true });
 });
 
 it('--help shows every command once, under the heading of a task', async () => {

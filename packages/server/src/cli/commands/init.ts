@@ -27,6 +27,7 @@ export interface InitOptions extends CommonCliOptions {
   readonly rotate?: boolean;
   readonly rotateAll?: boolean;
   readonly from?: string;
+  readonly fromPlain?: boolean;
   readonly at?: string;
   readonly backup?: string;
 }
@@ -72,6 +73,10 @@ export async function run(context: CommandContext, options: InitOptions): Promis
             .map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`)
             .join(''),
   );
+  if (mode === 'new' && base.restore)
+    context.terminal.err(
+      `The restored cluster's superuser gets a new password, which is in ${directory}/ca/secrets.json.\n`,
+    );
   if (mode === 'rotate' || mode === 'rotate-all') context.terminal.err(`${SUPERUSER_NOTICES[mode]}\n`);
   return EXIT_CODES.ok;
 }
@@ -80,9 +85,13 @@ export async function run(context: CommandContext, options: InitOptions): Promis
  * Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A
  * relative or local time is converted to an absolute time now, using this machine's time zone.
  */
-function parseRestoreOptions({ from, at, backup, follow }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
+function parseRestoreOptions(
+  { from, fromPlain, at, backup, follow }: InitOptions,
+  cwd: string,
+): Pick<ClusterLayout, 'restore'> {
   const isServer = isConnectionUrl(from ?? '');
   if (follow && !isServer) throwBadOption('--follow', 'needs --from with the URL of a running server');
+  if (fromPlain && (from === undefined || isServer)) throwBadOption('--from-plain', 'needs --from with an archive');
   if (from === undefined || isServer)
     return (at ?? backup) === undefined
       ? {}
@@ -93,6 +102,7 @@ function parseRestoreOptions({ from, at, backup, follow }: InitOptions, cwd: str
       from: resolveArchiveUrlOrPath(from, cwd, '--from', 'init'),
       at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest'),
       ...(backup !== undefined && { backup }),
+      ...(fromPlain && { plain: true }),
     },
   };
 }

@@ -45,12 +45,7 @@ export async function run(
     origin = null;
   }
   if (!options.background)
-    for (const notice of await listInitialDatabaseNotices(
-      loadedSettings,
-      clusterPaths(path),
-      origin !== null,
-      context.env,
-    ))
+    for (const notice of await listInitialDatabaseNotices(loadedSettings, clusterPaths(path), origin, context.env))
       context.terminal.err(`${notice}\n`);
   if (options.claimArchive && !options.background)
     await (await import('../../provision/restore.ts')).claimClusterArchive(
@@ -136,15 +131,15 @@ function movePasswordFlagToEnvironment(args: readonly string[], { password }: Up
  */
 async function parseDataOrigin(
   { cwd, env, terminal }: CommandContext,
-  { from, at, backup, follow, forkOf }: UpOptions,
+  { from, fromPlain, at, backup, follow, forkOf }: UpOptions,
   namedKeyFile: string | null,
 ): Promise<DataOrigin | null> {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isConnectionUrl(from ?? ''))
     throw badOptionError('--follow', 'needs --from with the URL of a running server');
-  if (backup !== undefined && (from === undefined || isConnectionUrl(from)))
-    throw badOptionError('--backup', 'needs --from with an archive');
+  if ((backup !== undefined || fromPlain) && (from === undefined || isConnectionUrl(from)))
+    throw badOptionError(fromPlain ? '--from-plain' : '--backup', 'needs --from with an archive');
   if (from === undefined) {
     if (at !== undefined) throw badOptionError('--at', 'needs --from, which names the archive');
     return null;
@@ -159,7 +154,7 @@ async function parseDataOrigin(
   return {
     kind: 'archive',
     from: resolveArchiveUrlOrPath(from, cwd, '--from', 'up'),
-    keyFile: resolveKeyFile(undefined, namedKeyFile),
+    keyFile: fromPlain ? null : resolveKeyFile(undefined, namedKeyFile),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
     backupId: backup,
     ...(forkOf && { purpose: { kind: 'fork' } }),

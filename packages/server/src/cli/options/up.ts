@@ -14,6 +14,7 @@ export interface UpOptions
    * `at` is the recovery target.
    */
   readonly from?: string;
+  readonly fromPlain?: boolean;
   readonly at?: string;
   readonly backup?: string;
   /**

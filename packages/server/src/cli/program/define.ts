@@ -38,6 +38,11 @@ export function hideClusterSelectionOptions(command: Command): void {
     if (isRemoteClusterOption(option) || option.long === '--data') option.hidden = true;
 }
 
+export const FROM_PLAIN_OPTION = [
+  '--from-plain',
+  'the archive in --from is not encrypted, although the new cluster has a key file for its own',
+] as const;
+
 export const BACKUP_OPTION = [
   '--backup <id>',
   'the base backup to start from, as `backup list` names it (default: the newest that works)',

@@ -1,7 +1,14 @@
 // Defines the commands for a cluster in a local directory: starting, stopping, destroying and point-in-time restore.
 
 import { type Command, Option } from 'commander';
-import { BACKUP_OPTION, type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions, YES_OPTION } from './define.ts';
+import {
+  BACKUP_OPTION,
+  type DefineCommand,
+  DRY_RUN_OPTION,
+  FROM_PLAIN_OPTION,
+  hideRemoteClusterOptions,
+  YES_OPTION,
+} from './define.ts';
 import { addSettingFlags, ROUTER_FLAGS } from './setting-flags.ts';
 
 /** Adds the flags that `up` and `run` share. */
@@ -49,6 +56,7 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       '--at <time>',
       "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN, a backup's ID (default: the newest)",
     )
+    .option(...FROM_PLAIN_OPTION)
     .option(...BACKUP_OPTION)
     .option('--claim-archive', 'after the data directory was moved: continue its archive from the new place')
     .addOption(new Option('--fork-of <dir>').hideHelp())

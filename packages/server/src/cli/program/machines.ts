@@ -10,6 +10,7 @@ import {
   createOperationLoader,
   type DefineCommand,
   DRY_RUN_OPTION,
+  FROM_PLAIN_OPTION,
   hideClusterSelectionOptions,
   YES_OPTION,
 } from './define.ts';
@@ -97,6 +98,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       'with --from postgresql://…: keep following that server until `understudy cluster finish-import`',
     )
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)')
+    .option(...FROM_PLAIN_OPTION)
     .option(...BACKUP_OPTION);
   hideClusterSelectionOptions(init);
   addMachineSubcommands(program, define);
