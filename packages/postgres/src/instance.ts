@@ -65,7 +65,7 @@ export {
   toSourceServerFault,
 } from './instance/standby-source.ts';
 export { type ServerStartRole } from './instance/start.ts';
-export { readServerStatistics, type ServerStatistics } from './instance/statistics.ts';
+export { OWN_ARCHIVER_SQL, readServerStatistics, type ServerStatistics } from './instance/statistics.ts';
 export {
   listLinkedTablespaces,
   moveTablespacesAside,

@@ -31,6 +31,8 @@ export interface ServerStatistics {
   readonly slots: readonly { readonly name: string; readonly retainedWalBytes: number }[];
   /** On a primary, the replication origins of subscribers other than CREATE SUBSCRIPTION. Absent if there are none. */
   readonly otherSubscribers?: readonly string[];
+  /** True if an archive_command or archive_library keeps the WAL. Absent otherwise. */
+  readonly hasOwnArchiver?: true;
   /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
   readonly recoveryConflicts: number;
   /**
@@ -60,13 +62,17 @@ const SLOTS_SQL = `SELECT slot_name AS name, pg_catalog.pg_wal_lsn_diff(CASE WHE
 /** An origin without a remote position only labels changes. */
 const ORIGINS_SQL = `SELECT external_id AS name FROM pg_catalog.pg_show_replication_origin_status()
   WHERE remote_lsn > '0/0' AND external_id !~ '^pg_[0-9_]+$' AND NOT pg_catalog.pg_is_in_recovery() ORDER BY 1 LIMIT 10`;
+/** Selects the name of the setting with which PostgreSQL archives its WAL, unless that discards it. */
+export const OWN_ARCHIVER_SQL: string = `SELECT name FROM pg_catalog.pg_settings WHERE name IN ('archive_command', 'archive_library')
+  AND setting !~ '^(|:|(/usr)?(/bin/)?true)$' AND pg_catalog.current_setting('archive_mode') <> 'off'`;
 const serverStatsSql = (major: number): string => {
   const [timed, requested, view] =
     major >= 17
       ? ['num_timed', 'num_requested', 'pg_stat_checkpointer']
       : ['checkpoints_timed', 'checkpoints_req', 'pg_stat_bgwriter'];
   return `SELECT (SELECT pg_catalog.sum(size) FROM pg_catalog.pg_ls_waldir()) AS wal, pg_catalog.current_setting('max_connections') AS sessions_limit,
-      (SELECT pg_catalog.sum(conflicts) FROM pg_catalog.pg_stat_database) AS conflicts, ${timed} AS timed, ${requested} AS requested
+      (SELECT pg_catalog.sum(conflicts) FROM pg_catalog.pg_stat_database) AS conflicts, ${timed} AS timed, ${requested} AS requested,
+      EXISTS (${OWN_ARCHIVER_SQL}) AS archives
     FROM pg_catalog.${view}`;
 };
 
@@ -94,6 +100,7 @@ export async function readServerStatistics(endpoint: Endpoint, major: number): P
     longestTransactionMs: Math.max(0, ...sessions.map(entry => readNumber(entry, 'longest_ms'))),
     slots: slots.map(entry => ({ name: entry['name'] ?? '', retainedWalBytes: readNumber(entry, 'held') })),
     ...(origins.length > 0 && { otherSubscribers: origins.map(({ name }) => name!) }),
+    ...(row?.['archives'] === 't' && { hasOwnArchiver: true }),
     recoveryConflicts: readNumber(row, 'conflicts'),
     checkpoints: { timed: readNumber(row, 'timed'), requested: readNumber(row, 'requested') },
   };

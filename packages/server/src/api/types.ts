@@ -97,6 +97,8 @@ export interface StatusDocument {
   readonly limit?: CapacityLimit | undefined;
   /** Present only in a standby cluster. */
   readonly standby?: StandbyStatus | undefined;
+  /** Present on several machines while `backups.to` names neither a place nor `none`. */
+  readonly isArchiveUnset?: true | undefined;
   /** Present only if WAL and base backups are archived. */
   readonly archive?: ArchiveStatus | undefined;
   /**

@@ -75,6 +75,8 @@ export function findResourceWarnings(
     if (alarms.length > 0 || (databaseBytes ?? 0) > THRESHOLDS.etcdBytes)
       warn('etcd-fills', { name, size, alarms: alarms.map(alarm => `, alarm ${alarm}`).join('') });
   }
+  const lacksOwnArchiver = members.size > 0 && !members.values().some(({ hasOwnArchiver }) => hasOwnArchiver);
+  if (status.isArchiveUnset && lacksOwnArchiver) warn('no-backups', {});
   const backupAgeMs = nowMs - (archive?.lastBackupAtMs ?? nowMs);
   if (backupAgeMs > THRESHOLDS.backupMs) warn('backup-old', { age: formatDays(backupAgeMs) });
   if (archive?.testRestoreSkipped !== undefined) warn('test-restore-skipped', { why: archive.testRestoreSkipped });

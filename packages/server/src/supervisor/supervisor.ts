@@ -263,11 +263,15 @@ export class Supervisor {
     const status = buildStatusDocument(this.#collectStatusInputs());
     // Whoever sees an alarm must also find its event.
     if (status.alarms.length > 0) this.#alarmEvents.check();
+    // The state does not tell `none` from a key file without a place.
+    const isArchiveUnset =
+      !this.#options.store.current.state.archive?.to && this.#configured.settings.backups.to !== 'none';
     const settingsWarning = describeUnappliedSettings(this.#listProcessSettings());
     return {
       ...status,
       ...(remoteRouters && { versions: groupByVersion(this.#listSoftware()) }),
       ...(settingsWarning && { settingsWarning }),
+      ...(remoteRouters && isArchiveUnset && { isArchiveUnset }),
       ...(this.#obstacle !== null &&
         remoteRouters === null && {
           summary: `${this.#obstacle}. Run \`understudy down\` and \`understudy up\`. ${status.summary}`,

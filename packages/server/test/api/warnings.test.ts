@@ -67,3 +67,15 @@ test.each([
 test('an old base backup causes a warning', () => {
   expect(warningCodes({}, {}, NOW_MS - 3 * DAY_MS)).toEqual(['- backup-old']);
 });
+
+test.each<[string, readonly Partial<ServerStatistics>[], boolean]>([
+  ['no server archives', [{}, {}], true],
+  ['a server has an archive_command', [{}, { hasOwnArchiver: true }], false],
+  ['no server has answered', [], false],
+])('the warning about a cluster without backups.to, if %s', (_, servers, isWarned) => {
+  const members = new Map(servers.map((server, i) => [`n${i + 1}`, { ...HEALTHY, ...server }]));
+  const usage = { members, disk: null, certificates: [], etcd: [] };
+  const codes = findResourceWarnings(usage, { isArchiveUnset: true }, NOW_MS).map(({ code }) => code);
+  expect(codes).toEqual(isWarned ? ['no-backups'] : []);
+  expect(findResourceWarnings(usage, {}, NOW_MS)).toEqual([]);
+});

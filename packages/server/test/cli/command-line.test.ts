@@ -54,6 +54,12 @@ it('init --from-plain writes restore.plain, and says that the superuser gets a n
   expect(settings.restore).toMatchObject({ from: '/mnt/backups', plain: true });
 });
 
+it('init says that the cluster has no backups, and how to add them', async () => {
+  const { code, err } = await understudy(['init', '--machines', '10.0.0.1', '--out', 'unprotected']);
+  expect(code).toBe(0);
+  expect(err).toMatch(/no backups.*`backups: \{ to: .*member\.yaml/);
+});
+
 it('--help shows every command once, under the heading of a task', async () => {
   const sections = (await understudy(['--help'])).out.split('\n\n');
   const commandSections = sections.slice(sections.findIndex(section => section.startsWith('Options:')) + 1);

@@ -42,6 +42,9 @@ const SUPERUSER_NOTICES = {
     "The superuser's password changes once all machines have the new secrets.json. Applications that log in with it will need the new one, from that file.",
 };
 
+const NO_BACKUPS_NOTICE =
+  'The cluster will have no backups until you add `backups: { to: s3://bucket/prefix }`, or a shared directory, to each member.yaml. See docs/operating/backups.md.';
+
 /** Writes a directory for each machine, with its configuration files, its certificate and the shared secrets. */
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
@@ -73,6 +76,7 @@ export async function run(context: CommandContext, options: InitOptions): Promis
             .map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`)
             .join(''),
   );
+  if (mode === 'new') context.terminal.err(`${NO_BACKUPS_NOTICE}\n`);
   if (mode === 'new' && base.restore)
     context.terminal.err(
       `The restored cluster's superuser gets a new password, which is in ${directory}/ca/secrets.json.\n`,

@@ -4,6 +4,7 @@
 import { parseAnyApplicationName, standbyClusterSlotName } from '@understudy/core/cluster';
 import { MANAGED_SLOT_PREFIX, type UpgradingState } from '@understudy/core/failover';
 import { type Endpoint, queryOnce } from '@understudy/postgres/client';
+import { OWN_ARCHIVER_SQL } from '@understudy/postgres/instance';
 
 const QUERY_TIMEOUT_MS = 30_000;
 
@@ -13,8 +14,7 @@ const CONSUMERS_SQL = `SELECT 'slot' AS kind, slot_name::text AS name FROM pg_re
   UNION SELECT 'stream', coalesce(nullif(application_name, ''), usename) FROM pg_stat_replication r
     WHERE state IN ('catchup', 'streaming')
       AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND NOT temporary)
-  UNION SELECT 'archiver', name FROM pg_settings WHERE name IN ('archive_command', 'archive_library')
-    AND setting !~ '^(|:|(/usr)?(/bin/)?true)$' AND current_setting('archive_mode') <> 'off'`;
+  UNION SELECT 'archiver', name FROM (${OWN_ARCHIVER_SQL}) AS archivers`;
 
 /** Asks every member with the login of `primary`. Returns a warning with the next step for each kind of consumer. */
 export async function describeWalConsumers(

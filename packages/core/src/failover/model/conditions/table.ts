@@ -179,6 +179,11 @@ const WARNINGS = {
     title: 'etcd is almost full',
     warning: 'The etcd node {name} has {size} of data{alarms}. Compact and defragment it.',
   },
+  'no-backups': {
+    title: 'No backups',
+    warning:
+      'The cluster has no backups, and replicas do not undo a mistake. Set `backups.to` to a bucket or a shared directory for every member, and restart them. `backups.to: none` or an archive_command of your own ends this warning.',
+  },
   'backup-old': {
     title: 'No recent base backup',
     warning: 'The last base backup is {age} old. `understudy events` says why.',
