@@ -68,7 +68,9 @@ export default defineConfig({
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
       project(
         'e2e',
-        ['test/{e2e,aged,apps,browser,clients,cutover,formats,ledger,migrations,network,suites,twin}/**/*.test.ts'],
+        [
+          'test/{e2e,aged,apps,archive,browser,clients,cutover,formats,ledger,migrations,network,suites,twin}/**/*.test.ts',
+        ],
         {
           exclude: [...SERIAL, TOOLS],
           timeoutMs: 240_000,

@@ -38,6 +38,7 @@ const PROGRAMS = {
   check: {
     aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],
     apps: ['test/apps/main.ts', 'real applications: their reads on replicas, and their requests during failovers'],
+    archive: ['test/archive/main.ts', 'an archive among foreign, cold and expired objects, and with refused deletions'],
     chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level, and while the primary is away'],
     crowd: ['test/crowd/main.ts', 'many clients on few backend connections'],

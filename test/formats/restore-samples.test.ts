@@ -1,6 +1,6 @@
 // Restores and continues the archives that an earlier release has written.
 
-import { cpSync, readFileSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { expect, onTestFinished, test } from 'vitest';
@@ -63,6 +63,8 @@ test('the cluster of the sample is restored in place, and continues its archive'
   onTestFinished(() => cluster.destroy());
   const paths = clusterPaths(cluster.data);
   cpSync(join(sample.directory, 'cluster'), cluster.data, { recursive: true });
+  // Git does not store empty directories.
+  mkdirSync(join(cluster.data, 'run'), { recursive: true });
   const state = readFileSync(paths.state, 'utf8').replaceAll('/srv/shop', sample.directory);
   writeFileSync(paths.state, state);
   await claimClusterArchive(paths, null);

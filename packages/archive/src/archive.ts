@@ -5,92 +5,67 @@
 // so a write can safely be repeated. In contrast, `position.json` is overwritten regularly. That file records the time
 // up to which all acknowledged commits are archived.
 
+import { randomUUID } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import {
-  type ArchivedBackup,
   type ArchivedHistory,
   type ArchivedPosition,
   type ArchiveListing,
-  type ArchiveWriter,
+  backupRecordName,
   type ClusterConfiguration,
   CONFIGURATION_PREFIX,
   type ConfigurationObject,
   configurationObjectName,
   findContiguousWalRanges,
+  historyObjectName,
   type InPlaceRestoreRecord,
+  isManifestName,
+  isOwnObjectName,
+  parseBackupLabelName,
   parseConfigurationNames,
   parseWalObjectName,
   planRecovery,
   type RecoveryPlanResult,
   type RecoverySegment,
   type RecoveryTarget,
+  restoreRecordName,
+  standaloneMarkName,
   type WalArchiveObject,
   walArchivePrefix,
   walObjectName,
 } from '@understudy/core/archive';
-import {
-  type ClusterState,
-  formatLsn,
-  type Lsn,
-  parseLsn,
-  pick,
-  type TimelineHistory,
-  type WalPositionJson,
-  walPositionFromJson,
-  walPositionToJson,
-} from '@understudy/core/cluster';
-import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
+import type { ClusterState, Lsn, TimelineHistory } from '@understudy/core/cluster';
+import { walSegmentStart } from '@understudy/core/wal';
 import { freeBuffer, nullIfThrows } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
-import { parseRecord } from './records.ts';
-import { ArchiveError, type ArchiveStorage, listNames, nullIfDamaged, OWNER_FILE } from './storage/storage.ts';
+import { type ArchiveInventory, readBackupFolders, readInventory } from './inventory.ts';
+import { deriveOwnerFromWal, UNKNOWN_OWNER_ID } from './lost-owner.ts';
+import { findOtherBackups } from './other-tools.ts';
+import {
+  type ArchivedClusterIdentity,
+  type BackupRecord,
+  type DamageRecord,
+  type PositionJson,
+  parseBackupRecord,
+  parseRecord,
+  positionFromJson,
+  positionToJson,
+  type TestRestoreRecord,
+  toJson,
+} from './records.ts';
+import {
+  ArchiveError,
+  type ArchiveStorage,
+  listNames,
+  nullIfUnreadable,
+  OWNER_FILE,
+  POSITION_FILE,
+  removeDespiteRefusals,
+  renewObject,
+  wrapStorage,
+} from './storage/storage.ts';
 import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
-
-/**
- * Identifies the cluster that owns an archive. This record is the first object written to an archive, and never
- * changes.
- */
-export interface ArchivedClusterIdentity {
-  readonly schema: 1;
-  /**
-   * The cluster's ID. It distinguishes a cluster from those that were created from its data, which have the same system
-   * identifier but write different WAL on the same timelines.
-   */
-  readonly id: string;
-  readonly cluster: string;
-  /** PostgreSQL's system identifier, in decimal. */
-  readonly systemId: string;
-  readonly segmentBytes: number;
-}
-
-/** The metadata of a base backup. This record is written last, so a backup without a record is incomplete. */
-export interface BackupRecord {
-  readonly schema: 1;
-  readonly id: string;
-  /** Orders the backups without a clock. */
-  readonly sequence: number;
-  readonly replaces?: ArchivedBackup['replaces'];
-  readonly serverVersion: string;
-  readonly timeline: number;
-  readonly startLsn: string;
-  readonly endLsn: string;
-  readonly endedAtMs: number;
-  /** The ID of the member that the backup was taken from. */
-  readonly from: string;
-  /** The superuser for administrators, unless that is `postgres`. A new cluster from this backup logs in with it. */
-  readonly superuserRole?: string;
-  /** For an incremental backup, the ID of the underlying full backup. */
-  readonly basedOn?: string;
-  /** The uncompressed size. `storedBytes` is the size in the archive. */
-  readonly bytes: number;
-  readonly storedBytes: number;
-  readonly files: number;
-  /** Names of the chunks that hold the concatenated tar archives of the tablespaces and the data directory. */
-  readonly pieces: readonly string[];
-  /** The offset at which each tablespace's tar archive ends. Absent if there are no tablespaces. */
-  readonly tablespaces?: readonly { readonly oid: string; readonly endBytes: number }[];
-}
 
 /**
  * The maximum number of attempts to list the archive's objects. A listing is repeated if the archiver may have changed
@@ -98,43 +73,20 @@ export interface BackupRecord {
  */
 const MAX_LISTING_ATTEMPTS = 10;
 
-const POSITION_FILE = 'position.json';
 const VERIFICATION_FILE = 'proof.json';
 const DAMAGE_FILE = 'damage.json';
-const STANDALONE_FILE = 'standalone.json';
-
-/** The damage that reading the archive's objects has revealed, and that a listing does not show. */
-export interface DamageRecord {
-  readonly backupIds: readonly string[];
-  readonly walNames: readonly string[];
-}
-
-export interface BackupInventory {
-  /** In the order in which the backups were taken. */
-  readonly records: readonly BackupRecord[];
-  /** The backups whose record cannot be parsed. */
-  readonly unreadableIds: readonly string[];
-  /** The backups that lack a chunk or their manifest. */
-  readonly incompleteIds: readonly string[];
-  /** See `ArchiveListing.standaloneBackups`. */
-  readonly standaloneIds: readonly string[];
-}
-
-/** The outcome of the test restores so far. */
-export interface TestRestoreRecord {
-  /** When one last succeeded, or null if none has. */
-  readonly atMs: number | null;
-  /** Why the last one failed, if it did. */
-  readonly failure?: string;
-}
+const REVISION_FILE = 'revision.json';
 
 /** An archive of WAL and base backups. docs/operating/backups.md describes the layout. */
 export class Archive {
   readonly storage: ArchiveStorage;
   readonly owner: ArchivedClusterIdentity;
+  /** The whole archive, of which `storage` is a part after a major upgrade. */
+  readonly #top: ArchiveStorage;
 
-  private constructor(storage: ArchiveStorage, owner: ArchivedClusterIdentity) {
-    this.storage = requireOwnerRecord(storage);
+  private constructor(storage: ArchiveStorage, owner: ArchivedClusterIdentity, top: ArchiveStorage) {
+    this.storage = restrictToArchive(storage);
+    this.#top = top;
     this.owner = owner;
   }
 
@@ -158,7 +110,7 @@ export class Archive {
     const first = await Archive.#open(storage);
     const systemId = first && (await findSystemAt(storage, atMs));
     if (systemId === null || systemId === first?.owner.systemId) return first;
-    return await Archive.#open(storageOfSystem(storage, systemId));
+    return await Archive.#open(storageOfSystem(storage, systemId), storage);
   }
 
   /**
@@ -168,17 +120,18 @@ export class Archive {
   static async beginSystem(storage: ArchiveStorage, owner: ArchivedClusterIdentity, sinceMs: number): Promise<void> {
     const first = await Archive.#open(storage);
     const name = periodObjectName(sinceMs, owner.systemId);
-    if (first?.owner.id !== owner.id || (await storage.read(name).catch(emptyIfDamaged)) !== null) return;
+    if (first?.owner.id !== owner.id || (await storage.read(name).catch(emptyIfUnreadable)) !== null) return;
     if (first.owner.systemId !== owner.systemId)
       await storageOfSystem(storage, owner.systemId).create(OWNER_FILE, toJson(owner));
     await storage.create(name, toJson({ since: new Date(sinceMs).toISOString() }));
   }
 
-  static async #open(storage: ArchiveStorage): Promise<Archive | null> {
+  static async #open(storage: ArchiveStorage, top: ArchiveStorage = storage): Promise<Archive | null> {
     const content = await storage.read(OWNER_FILE);
-    return content === null
-      ? null
-      : new Archive(storage, parseRecord<ArchivedClusterIdentity>('owner', OWNER_FILE, content));
+    const owner = content
+      ? parseRecord<ArchivedClusterIdentity>('owner', OWNER_FILE, content)
+      : await deriveOwnerFromWal(storage);
+    return owner && new Archive(storage, owner, top);
   }
 
   /**
@@ -187,7 +140,7 @@ export class Archive {
    * `mayCreate` should be false once the archive has existed. The mount point of an unmounted disk looks like an empty
    * directory, and an archive created in that directory would be hidden when the disk is mounted again.
    *
-   * @throws `archive-foreign` if the archive belongs to another cluster.
+   * @throws `archive-foreign` if the archive belongs to another cluster, or if a new one would be among other backups.
    * @throws `archive-unreachable` if no archive exists and `mayCreate` is false.
    */
   static async openOrCreate(
@@ -195,17 +148,39 @@ export class Archive {
     owner: ArchivedClusterIdentity,
     mayCreate: boolean,
   ): Promise<Archive> {
-    if (!(await storage.read(OWNER_FILE))) {
+    let found = await Archive.openIfExists(storage);
+    if (found === null) {
       if (!mayCreate) throw archiveMissingError(storage);
+      const other = await findOtherBackups(storage);
+      if (other !== null)
+        throw new ArchiveError(
+          'archive-foreign',
+          `${storage.displayName} holds backups of ${other}: choose another location, such as a new folder in it`,
+        );
       await storage.create(OWNER_FILE, toJson(owner));
+      found = await Archive.openIfExists(storage);
     }
-    const found = await Archive.openIfExists(storage);
-    if (found && (['id', 'systemId', 'segmentBytes'] as const).every(key => found.owner[key] === owner[key]))
-      return found;
+    if (
+      found?.mayBelongTo(owner.id) &&
+      found.owner.systemId === owner.systemId &&
+      found.owner.segmentBytes === owner.segmentBytes
+    )
+      return found.owner.id === owner.id ? found : new Archive(found.storage, owner, storage);
     throw new ArchiveError(
       'archive-foreign',
       `${storage.displayName} is the archive of another cluster (${found?.owner.cluster ?? 'unknown'}): choose another location for this one`,
     );
+  }
+
+  /** Without `archive.json`, the cluster's ID is not known, and only the checks of same-history.ts can tell. */
+  mayBelongTo(clusterId: string | undefined): boolean {
+    return this.owner.id === clusterId || this.owner.id === UNKNOWN_OWNER_ID;
+  }
+
+  /** Writes `archive.json` if it is missing. The caller must have checked that the archive is its server's past. */
+  async restoreOwnerRecord(): Promise<void> {
+    if (this.owner.id !== UNKNOWN_OWNER_ID && (await this.storage.read(OWNER_FILE)) === null)
+      await this.storage.create(OWNER_FILE, toJson(this.owner));
   }
 
   async readPosition(): Promise<ArchivedPosition | null> {
@@ -218,13 +193,16 @@ export class Archive {
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
   }
 
-  /** Stores a range of WAL, replacing a damaged copy. Throws `archive-damaged` if the archive has other WAL there. */
+  /**
+   * Stores a range of WAL, replacing a copy that cannot be read. Throws `archive-damaged` if the archive has other WAL
+   * there.
+   */
   async putWal(range: Omit<WalArchiveObject, 'name'>, content: Buffer): Promise<WalArchiveObject> {
     const compressed = await compressArchiveObject(content);
     const name = `${walObjectName(range, this.owner.segmentBytes)}${compressed.extension}`;
     const object = { ...range, name };
     if (await this.storage.create(name, compressed.content)) return object;
-    const stored = await this.readWal(object).catch(nullIfDamaged);
+    const stored = await this.readWal(object).catch(nullIfUnreadable);
     if (stored === null) await this.storage.replace(name, compressed.content);
     else if (!stored.equals(content))
       throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
@@ -291,7 +269,7 @@ export class Archive {
 
   /** Returns a timeline's history file, or null if the file is missing or does not hold the expected history. */
   async readHistory(timeline: number, expected: TimelineHistory): Promise<Buffer | null> {
-    const content = await this.storage.read(historyObjectName(timeline)).catch(emptyIfDamaged);
+    const content = await this.storage.read(historyObjectName(timeline)).catch(emptyIfUnreadable);
     return isDeepStrictEqual(parseHistory(content), expected) ? content : null;
   }
 
@@ -321,68 +299,79 @@ export class Archive {
       throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
     const compressed = await compressArchiveObject(manifest);
     await this.#createNew(`base/${record.id}/backup_manifest${compressed.extension}`, compressed.content);
-    await this.#createNew(`base/${record.id}/backup.json`, toJson(record));
+    await this.#createNew(backupRecordName(record.id), toJson(record));
   }
 
   async readManifest(id: string): Promise<Buffer> {
-    const name = (await listNames(this.storage, `base/${id}/`)).find(objectName =>
-      objectName.includes('/backup_manifest.'),
-    );
+    const name = (await listNames(this.storage, `base/${id}/`)).find(isManifestName);
     if (name === undefined) throw new ArchiveError('archive-damaged', `base/${id} has no manifest`);
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /** Returns the readable records, in the order in which the backups were taken. */
-  async listBackups(): Promise<readonly BackupRecord[]> {
-    return (await this.readBackupInventory()).records;
+  /** Throws `archive-missing`, and the errors of an object that cannot be read. */
+  async readBackupRecord(id: string): Promise<BackupRecord> {
+    return parseBackupRecord(backupRecordName(id), await this.#readRequired(backupRecordName(id)));
   }
 
-  async readBackupInventory(): Promise<BackupInventory> {
-    const names = await listNames(this.storage, 'base/');
-    const records: BackupRecord[] = [];
-    const unreadableIds: string[] = [];
-    const readRecord = async (name: string): Promise<void> => {
-      const content = await this.storage.read(name).catch(emptyIfDamaged);
-      // The backup has expired since it was listed.
-      if (content === null) return;
-      const record = parseBackupRecord(name, content);
-      if (record === null) unreadableIds.push(backupIdFromName(name));
-      else records.push(record);
-    };
-    await Promise.all(names.filter(name => name.endsWith('/backup.json')).map(readRecord));
-    records.sort((a, b) => a.sequence - b.sequence || a.endedAtMs - b.endedAtMs);
-    const listed = new Set(names);
-    const withManifest = new Set(names.filter(name => name.includes('/backup_manifest.')).map(backupIdFromName));
-    const incomplete = records.filter(
-      ({ id, pieces }) => !withManifest.has(id) || pieces.some(name => !listed.has(name)),
-    );
-    return {
-      records,
-      unreadableIds: unreadableIds.sort(),
-      incompleteIds: incomplete.map(({ id }) => id),
-      standaloneIds: names.filter(name => name.endsWith(`/${STANDALONE_FILE}`)).map(backupIdFromName),
-    };
+  /** Returns the readable records, in the order in which the backups were taken. */
+  async listBackups(): Promise<readonly BackupRecord[]> {
+    const { records } = await readBackupFolders(this.storage);
+    return [...records.values()].sort((a, b) => a.sequence - b.sequence || a.endedAtMs - b.endedAtMs);
+  }
+
+  /** Returns the highest sequence number of a backup, or 0. */
+  async findLastSequence(): Promise<number> {
+    const { folders } = await readBackupFolders(this.storage);
+    const backups = folders.map(({ record, names }) => record ?? names.map(parseBackupLabelName).find(Boolean));
+    return Math.max(0, ...backups.map(backup => backup?.sequence ?? 0));
+  }
+
+  /** Lists the whole archive, and gives each base backup its state. */
+  async readInventory(): Promise<ArchiveInventory> {
+    return await readInventory(this.storage, await this.readTimelinesAndPosition(), await this.readDamageRecord());
   }
 
   /** Records that the WAL after this backup is deleted on purpose. */
   async markStandalone(id: string): Promise<void> {
-    await this.storage.replace(`base/${id}/${STANDALONE_FILE}`, toJson({}));
+    await this.storage.replace(standaloneMarkName(id), toJson({}));
   }
 
   /**
-   * Removes a backup. The record is removed first, so that a partly removed backup is never mistaken for a complete
-   * one.
+   * Removes a backup. The label and the record go first, so that a partly removed backup counts as unfinished, and
+   * neither as usable nor as damaged.
    */
   async removeBackup(id: string): Promise<void> {
-    await this.storage.remove(`base/${id}/backup.json`);
-    for (const name of await listNames(this.storage, `base/${id}/`)) await this.storage.remove(name);
+    const names = await listNames(this.storage, `base/${id}/`);
+    const first = [...names.filter(parseBackupLabelName), ...names.filter(name => name === backupRecordName(id))];
+    for (const name of first) await this.storage.remove(name);
+    const rest = names.filter(name => !first.includes(name));
+    await removeDespiteRefusals(rest.map(name => () => this.storage.remove(name)));
   }
 
-  /** Returns the IDs of backups that have objects but no record. */
-  async listUnfinishedBackups(): Promise<readonly string[]> {
-    const names = await listNames(this.storage, 'base/');
-    const complete = new Set(names.filter(name => name.endsWith('/backup.json')).map(backupIdFromName));
-    return [...new Set(names.map(backupIdFromName))].filter(id => !complete.has(id));
+  /** Tells the archiver that a command has added or removed a backup, so that it lists the archive again. */
+  async recordRevision(): Promise<void> {
+    await this.storage.replace(REVISION_FILE, toJson({ id: randomUUID() }));
+  }
+
+  /** Returns a text that `recordRevision` changes. */
+  async readRevision(): Promise<string> {
+    return String(await this.storage.read(REVISION_FILE).catch(nullIfUnreadable));
+  }
+
+  /**
+   * Writes the long-lived records again that a restore of the newest backup on `timeline` needs, so that a lifecycle
+   * rule of the storage reaches them no sooner than that backup. A record that cannot be read is left as it is.
+   */
+  async renewRecords(timeline: number): Promise<void> {
+    const configuration = (await this.listConfigurations()).slice(-1).map(configurationObjectName);
+    const names = [OWNER_FILE, ...(timeline > 1 ? [historyObjectName(timeline)] : []), ...configuration];
+    const periods = (await listNames(this.#top, 'periods/')).filter(isOwnObjectName);
+    await Promise.all([
+      ...names.map(name => renewObject(this.storage, name).catch(nullIfUnreadable)),
+      ...(periods.length > 0 ? [OWNER_FILE, ...periods] : []).map(name =>
+        renewObject(this.#top, name).catch(nullIfUnreadable),
+      ),
+    ]);
   }
 
   async readTestRestoreRecord(): Promise<TestRestoreRecord> {
@@ -401,7 +390,7 @@ export class Archive {
   async #readReplaceableRecord<T>(kind: 'testRestore' | 'damage', name: string, empty: T): Promise<T> {
     const record = await this.#readRequired(name)
       .then(content => parseRecord<T>(kind, name, content))
-      .catch(nullIfDamaged);
+      .catch(nullIfUnreadable);
     return { ...empty, ...record };
   }
 
@@ -434,37 +423,34 @@ export class Archive {
    * that record is overwritten; the failed attempt never used the timeline.
    */
   async recordRestore(restore: InPlaceRestoreRecord): Promise<void> {
-    await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
+    await this.storage.replace(restoreRecordName(restore.timeline), toJson(restore));
   }
 
   async readListing(): Promise<ArchiveListing> {
-    // Read the position first, so that the listings below include all WAL up to that position.
-    const history = await this.readTimelinesAndPosition();
-    const [{ records, standaloneIds }, wal] = await Promise.all([this.readBackupInventory(), this.listWal(null)]);
-    const select = (isStandalone: boolean): ArchivedBackup[] =>
-      records.filter(({ id }) => standaloneIds.includes(id) === isStandalone).map(toArchivedBackup);
-    return { ...history, backups: select(false), standaloneBackups: select(true), wal };
+    return (await this.readInventory()).listing;
+  }
+
+  /** Lists only the WAL and its timelines. */
+  async readWalListing(): Promise<ArchivedHistory & Pick<ArchiveListing, 'wal'>> {
+    return { ...(await this.readTimelinesAndPosition()), wal: await this.listWal(null) };
   }
 
   async readTimelinesAndPosition(): Promise<ArchivedHistory> {
     const position = await this.readPosition();
-    const read = async <T>(
-      prefix: string,
-      parse: (name: string, content: Buffer) => T,
-      onError?: typeof emptyIfDamaged,
-    ): Promise<readonly T[]> =>
+    const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
       await Promise.all(
         (await listNames(this.storage, prefix)).map(async name =>
-          parse(name, await this.#readRequired(name).catch(onError)),
+          parse(name.slice(prefix.length), await this.#readRequired(name).catch(emptyIfUnreadable)),
         ),
       );
+    const parseRestore = (name: string, content: Buffer): InPlaceRestoreRecord =>
+      nullIfThrows(() => parseRecord<InPlaceRestoreRecord>('restore', name, content)) ?? {
+        timeline: Number.parseInt(name, 10),
+        atMs: null,
+      };
     const [files, inPlaceRestores] = await Promise.all([
-      read(
-        'history/',
-        (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(content)] as const,
-        emptyIfDamaged,
-      ),
-      read('set-back/', (name, content) => parseRecord<InPlaceRestoreRecord>('restore', name, content)),
+      read('history/', (name, content) => [Number.parseInt(name, 16), parseHistory(content)] as const),
+      read('set-back/', parseRestore),
     ]);
     const histories = new Map(files.filter(([, history]) => history.length > 0));
     // History files have no checksum. The position repeats those of its own past, and cannot be truncated unnoticed.
@@ -489,25 +475,28 @@ export class Archive {
 }
 
 /**
- * Returns a storage whose writes, listings and reads of absent objects throw `archive-unreachable` while the owner
- * record is missing. The mount point of an unmounted disk looks like an empty directory: objects must not be written to
- * it, and their absence is not damage.
+ * Returns a storage that lists only the names that Understudy writes. Everything that is deleted comes from such a
+ * listing.
+ *
+ * Its writes, listings and reads of absent objects throw `archive-unreachable` while the archive is missing. The
+ * mount point of an unmounted disk looks like an empty directory: objects must not be written to it, and their absence
+ * is not damage.
  */
-function requireOwnerRecord(storage: ArchiveStorage): ArchiveStorage {
+function restrictToArchive(storage: ArchiveStorage): ArchiveStorage {
   const assertPresent = async (): Promise<null> => {
-    if ((await storage.read(OWNER_FILE)) === null) throw archiveMissingError(storage);
+    if (!(await storage.read(OWNER_FILE)) && !(await storage.read(POSITION_FILE))) throw archiveMissingError(storage);
     return null;
   };
-  return {
-    displayName: storage.displayName,
-    flushIntervalMs: storage.flushIntervalMs,
-    list: prefix => storage.list(prefix).then(names => assertPresent().then(() => names)),
-    listChildren: prefix => storage.listChildren(prefix),
+  return wrapStorage(storage, {
+    list: async prefix => {
+      const objects = await storage.list(prefix);
+      await assertPresent();
+      return objects.filter(({ name }) => isOwnObjectName(name));
+    },
     read: async name => (await storage.read(name)) ?? (await assertPresent()),
     create: (name, content) => assertPresent().then(() => storage.create(name, content)),
     replace: (name, content) => assertPresent().then(() => storage.replace(name, content)),
-    remove: name => storage.remove(name),
-  };
+  });
 }
 
 function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
@@ -517,30 +506,8 @@ function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
   );
 }
 
-/** A rejection handler with which an object that cannot be decrypted is treated like one that cannot be parsed. */
-function emptyIfDamaged(error: unknown): Buffer {
-  if (error instanceof ArchiveError && error.code === 'archive-damaged') return Buffer.alloc(0);
-  throw error;
-}
-
-const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';
-
-export function toArchivedBackup({ basedOn, replaces, ...record }: BackupRecord): ArchivedBackup {
-  return {
-    ...pick(record, 'id', 'timeline', 'endedAtMs'),
-    startLsn: parseLsn(record.startLsn),
-    endLsn: parseLsn(record.endLsn),
-    ...(basedOn && { basedOn }),
-    ...(replaces && { replaces }),
-  };
-}
-
-function parseBackupRecord(name: string, content: Buffer): BackupRecord | null {
-  const record = nullIfThrows(() => parseRecord<BackupRecord>('backup', name, content));
-  return record && name === `base/${record.id}/backup.json` ? record : null;
-}
-
-const historyObjectName = (timeline: number): string => `history/${timelineHistoryFileName(timeline)}`;
+/** A rejection handler with which an object that cannot be read is treated like one that cannot be parsed. */
+const emptyIfUnreadable = (error: unknown): Buffer => nullIfUnreadable(error) ?? Buffer.alloc(0);
 
 /** Returns an empty history for a missing or malformed file. */
 function parseHistory(content: Buffer | null): TimelineHistory {
@@ -551,32 +518,4 @@ async function unpackWal({ name, startLsn, endLsn }: WalArchiveObject, compresse
   const content = await decompressArchiveObject(name, compressed);
   if (BigInt(content.length) === endLsn - startLsn) return content;
   throw new ArchiveError('archive-damaged', `${name} holds ${content.length} bytes instead of ${endLsn - startLsn}`);
-}
-
-interface PositionJson extends WalPositionJson {
-  readonly atMs: number;
-  /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
-  readonly sinceLsn: string;
-  readonly configuration?: number;
-  readonly writer?: ArchiveWriter;
-}
-
-const positionToJson = ({ atMs, sinceLsn, configuration, writer, ...position }: ArchivedPosition): PositionJson => ({
-  ...walPositionToJson(position),
-  atMs,
-  sinceLsn: formatLsn(sinceLsn),
-  ...(configuration !== undefined && { configuration }),
-  ...(writer && { writer }),
-});
-
-const positionFromJson = ({ atMs, sinceLsn, configuration, writer, ...position }: PositionJson): ArchivedPosition => ({
-  ...walPositionFromJson(position),
-  atMs,
-  sinceLsn: parseLsn(sinceLsn),
-  ...(configuration !== undefined && { configuration }),
-  ...(writer && { writer }),
-});
-
-function toJson(value: object): Buffer {
-  return Buffer.from(`${JSON.stringify(value, null, 2)}\n`);
 }

@@ -3,7 +3,7 @@
 // that makes the server keep its WAL until that WAL is archived.
 
 import { isDeepStrictEqual } from 'node:util';
-import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
+import type { ArchivedPosition, ArchiveStatus, ArchiveSummary } from '@understudy/core/archive';
 import {
   backoffMs,
   type EventKind,
@@ -29,7 +29,7 @@ import {
   type MessageFromArchiver,
 } from './messages.ts';
 import { assertArchiveIsServersPast, assertIsArchiveWriter, countArchiveWrite } from './same-history.ts';
-import { ArchiveError, type ArchiveStorage, isOutageError } from './storage/storage.ts';
+import { ArchiveError, type ArchiveStorage, isOutageError, wrapStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
@@ -57,6 +57,14 @@ const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
 /** Archiving counts as failing when it has not advanced for this long, even if no request has failed yet. */
 const STALLED_AFTER_MS = 25_000;
+
+const NO_BACKUPS: ArchiveSummary = {
+  oldestAtMs: null,
+  backups: 0,
+  lastBackupAtMs: null,
+  provenAtMs: null,
+  problem: null,
+};
 
 /**
  * Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention
@@ -98,7 +106,7 @@ export class Archiver {
     send: (message: MessageFromArchiver) => void,
   ) {
     this.#options = options;
-    this.#storage = storage;
+    this.#storage = options.cleansUp ? storage : wrapStorage(storage, { remove: async () => undefined });
     this.#topology = topology;
     this.#send = send;
     this.#mayCreate = options.isNewArchive;
@@ -213,6 +221,7 @@ export class Archiver {
     const archivedPosition = history.position;
     if (sequenceFile !== null) await assertIsArchiveWriter(archive, archivedPosition, sequenceFile);
     await assertArchiveIsServersPast(archive, history, serverWal, endpoint, signal);
+    await archive.restoreOwnerRecord();
     this.#expectedPosition = archivedPosition;
     if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
     const beforeFlush = (): Promise<void> => this.#assertPositionUnchanged(archive);
@@ -301,8 +310,11 @@ export class Archiver {
       this.#topology.primaryDataDirectory,
     );
     const isDue = now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS;
-    if (hasAdvanced || isDue || configuration !== this.#position?.configuration) {
-      await this.#savePosition(archive, { ...position, configuration });
+    const summary = this.#summarize(position);
+    const hasNews =
+      configuration !== this.#position?.configuration || !isDeepStrictEqual(summary, this.#position?.summary);
+    if (hasAdvanced || isDue || hasNews) {
+      await this.#savePosition(archive, { ...position, configuration, ...(summary && { summary }) });
       this.#positionSavedAtMs = now;
     }
     const { state } = this.#topology;
@@ -332,7 +344,11 @@ export class Archiver {
   /** Follows changes of the key file while this archiver writes the archive. Each round retries a failure. */
   async #addKeysLoop(): Promise<void> {
     const { signal } = this.#stopController;
-    while (this.#storage.addKeysToRecords && !signal.aborted) {
+    for (let hints: unknown; this.#storage.addKeysToRecords && !signal.aborted;) {
+      const previous = hints;
+      hints = await this.#storage.readKeyHints?.().catch(() => undefined);
+      // A key that was removed or put back changes what can be restored.
+      if (previous !== undefined && !isDeepStrictEqual(previous, hints)) this.#backupScheduler.markDue();
       if (this.#localPrimary && this.#position && !this.#failure)
         await this.#storage.addKeysToRecords(signal).catch(() => undefined);
       await sleep(KEYS_INTERVAL_MS, signal);
@@ -340,7 +356,7 @@ export class Archiver {
   }
 
   /**
-   * Reads the archived position and the list of backups from the archive, and reports the status. Used while the
+   * Reads the archived position, with the writer's summary of the backups, and reports the status. Used while the
    * primary is not on this machine.
    */
   async #refreshFromArchive(): Promise<void> {
@@ -351,7 +367,7 @@ export class Archiver {
       const { primary, isPrimaryStarting } = this.#topology;
       if (hasChanged || primary === null || isPrimaryStarting) this.#unchangedSinceMs = performance.now();
       this.#position = position;
-      if (archive) await this.#backupScheduler.refresh(archive);
+      if (primary !== null && !primary.isLocal) this.#backupScheduler.forgetInventory();
       if (performance.now() - this.#unchangedSinceMs >= MAX_UNCHANGED_MS)
         throw new ArchiveError('archive-unreachable', "the primary's machine archives nothing; its status says why");
       // Without a primary, nothing shows that the cause of a failure is gone.
@@ -417,20 +433,28 @@ export class Archiver {
     this.#send({ kind: 'event', event: { atMs: Date.now(), kind, member, term: null, message, inputs: {} } });
   }
 
+  /** Until this machine has listed the archive, what the last writer knew holds. */
+  #summarize(position: ArchivedPosition | null): ArchiveSummary | undefined {
+    return (position && this.#backupScheduler.summarize(position)) ?? this.#position?.summary;
+  }
+
   #sendStatus(): void {
-    const restoreProblem =
-      this.#position && !this.#failure ? this.#backupScheduler.findRestoreProblem(this.#position) : null;
-    const backupProblem = this.#localPrimary && !this.#failure ? this.#backupScheduler.repeatedBackupError : null;
-    const alarm = restoreProblem ? 'archive-unrestorable' : backupProblem ? 'backups-failing' : this.#failure?.alarm;
+    const position = this.#position;
+    const { problem: stored = null, ...summary } = this.#summarize(position) ?? NO_BACKUPS;
+    // A backup can fail before the archive has been listed.
+    const found = position && this.#localPrimary && !stored ? this.#backupScheduler.findProblem(position) : stored;
+    const problem = this.#failure ? null : found;
+    const alarm = problem?.alarm ?? this.#failure?.alarm;
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
-      why: this.#failure?.error.message ?? restoreProblem ?? backupProblem,
+      why: this.#failure?.error.message ?? problem?.why ?? null,
       ...(alarm && { alarm }),
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,
       behindBytes: this.#lagBytes,
-      ...this.#backupScheduler.summarize(this.#position),
+      ...summary,
+      ...this.#backupScheduler.activity,
     };
     this.#send({ kind: 'status', status });
   }

@@ -3,14 +3,16 @@
 import {
   type ArchivedPosition,
   type ArchiveStatus,
-  chooseBaseForIncrementalBackup,
-  configurationObjectName,
-  findExpiredConfigurations,
-  findExpiredObjects,
+  type ArchiveSummary,
+  type BackupAssessment,
+  type BackupState,
   findRestoreProblem,
+  INCREMENTAL_DEFECT,
+  type Inventory,
+  type InventoryEntry,
   isBackupDue,
   isPeriodicWorkDue,
-  mayBeRunningElsewhere,
+  planCleanup,
   type RetentionPolicy,
 } from '@understudy/core/archive';
 import {
@@ -19,24 +21,27 @@ import {
   formatBytes,
   formatDuration,
   formatErrorWithDetail,
+  type Lsn,
   type MemberId,
   maxLsn,
 } from '@understudy/core/cluster';
 import type { Endpoint } from '@understudy/postgres/client';
 import { formatTimelineHistory } from '@understudy/postgres/formats';
-import { type Archive, type BackupRecord } from './archive.ts';
+import type { Archive } from './archive.ts';
 import { type BackupOptions, takeBackupToArchive } from './base-backup.ts';
 import { checkArchive } from './check-archive.ts';
-import { type ArchiveInventory, assessInventory, EMPTY_INVENTORY, readInventory } from './inventory.ts';
+import { cleanUpArchive } from './cleanup.ts';
+import { InventoryCache } from './inventory-cache.ts';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from './messages.ts';
-import { isDamageError, isOutageError } from './storage/storage.ts';
+import type { BackupRecord } from './records.ts';
+import { isDamageError, isOutageError, isRefusal } from './storage/storage.ts';
 import { TestRestoreSkipped } from './verify-restore.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
 
-/** How often expired objects are removed. Each cleanup lists the whole archive. */
-const CLEANUP_INTERVAL_MS = 3_600_000;
+/** How often the inventory is checked while the schedule is overdue, because a task is still running. */
+const REFRESH_INTERVAL_MS = 20_000;
 /** The cleanup interval while the archive is full. */
 const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
 /** Minimum interval between two `backup-failed` events with the same message. */
@@ -45,7 +50,7 @@ const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 const TEST_RESTORE_RETRY_MS = 3_600_000;
 
 export interface BackupSchedulerOptions
-  extends Pick<ArchiverOptions, keyof RetentionPolicy | 'backupTime' | 'verifyIntervalMs'> {
+  extends Pick<ArchiverOptions, keyof RetentionPolicy | 'backupTime' | 'cleansUp' | 'verifyIntervalMs'> {
   /**
    * Runs a test restore: restores the archive's latest state into a temporary directory. Throws if the restore fails.
    */
@@ -61,12 +66,14 @@ export interface BackupSchedulerOptions
 export class BackupScheduler {
   readonly #options: BackupSchedulerOptions;
   readonly #stopController = new AbortController();
-  #inventory: ArchiveInventory = EMPTY_INVENTORY;
+  readonly #inventory: InventoryCache;
+  #cleanupFailure: { readonly message: string; readonly isLasting: boolean } | null = null;
   #reportedLoss: string | null = null;
   #verifiedAtMs: number | null = null;
   #running: Promise<void> | null = null;
   #checkedAtMs = Number.NEGATIVE_INFINITY;
   #checkedAtWallMs = 0;
+  #nextRefreshAtMs = 0;
   #cleanedAtMs = Number.NEGATIVE_INFINITY;
   #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
   /** Until then, the retries of a test restore need not read all objects again. On the monotonic clock. */
@@ -85,25 +92,44 @@ export class BackupScheduler {
 
   constructor(options: BackupSchedulerOptions) {
     this.#options = options;
+    this.#inventory = new InventoryCache(options);
   }
 
-  /** Returns the part of the status that concerns the backups. */
-  summarize(
-    position: ArchivedPosition | null,
-  ): Pick<
-    ArchiveStatus,
-    'oldestAtMs' | 'backups' | 'lastBackupAtMs' | 'provenAtMs' | 'testRestoreSkipped' | 'runningBackup'
-  > {
-    const { intact = [], usable = [] } = position ? assessInventory(this.#inventory, position) : {};
-    const oldest = usable.find(({ endedAtMs }) => position && endedAtMs <= position.atMs) ?? usable.at(-1);
+  /** Returns what is known about the backups at this position, or null until the archive has been listed. */
+  summarize(position: ArchivedPosition): ArchiveSummary | null {
+    const [assessment, inventory] = [this.#inventory.assess(position), this.#inventory.inventory];
+    if (assessment === null || inventory === null) return null;
+    // A backup that the cleanup is about to delete is no longer promised.
+    const usable = this.#options.cleansUp ? assessment.kept : assessment.usable;
+    const { backups } = inventory.listing;
+    const count = (state: BackupState): number =>
+      inventory.entries.filter(each => each.trouble?.state === state).length;
+    const oldest = usable.find(({ endedAtMs }) => endedAtMs <= position.atMs) ?? usable.at(-1);
     return {
       oldestAtMs: oldest?.endedAtMs ?? null,
-      backups: this.#inventory.backups.length,
-      lastBackupAtMs: intact.at(-1)?.endedAtMs ?? null,
+      backups: backups.length,
+      unusableBackups: { damaged: count('damaged'), cold: count('cold'), keyMissing: count('key-missing') },
+      lastBackupAtMs: backups.findLast(({ trouble }) => !trouble || trouble.state === 'unfinished')?.endedAtMs ?? null,
       provenAtMs: this.#verifiedAtMs,
-      testRestoreSkipped: this.#testRestoreSkipped,
-      runningBackup: this.#runningBackup,
+      problem: this.findProblem(position),
     };
+  }
+
+  /** The part of the status that concerns the work on this machine. */
+  get activity(): Pick<ArchiveStatus, 'testRestoreSkipped' | 'runningBackup'> {
+    return { testRestoreSkipped: this.#testRestoreSkipped, runningBackup: this.#runningBackup };
+  }
+
+  /** Returns the most urgent alarm about the backups, or null. */
+  findProblem(position: ArchivedPosition): ArchiveSummary['problem'] {
+    const [restore, backup, cleanup] = [
+      this.findRestoreProblem(position),
+      this.repeatedBackupError,
+      this.#cleanupFailure,
+    ];
+    if (restore !== null) return { alarm: 'archive-unrestorable', why: restore };
+    if (backup !== null) return { alarm: 'backups-failing', why: backup };
+    return cleanup?.isLasting ? { alarm: 'cleanup-failing', why: cleanup.message } : null;
   }
 
   /** The error of the last base backup if the one before it failed too, or else null. */
@@ -112,13 +138,18 @@ export class BackupScheduler {
   }
 
   /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
-  findRestoreProblem(recorded: ArchivedPosition): string | null {
+  findRestoreProblem(position: ArchivedPosition): string | null {
     const testRestore =
       this.#testRestoreError && `${this.#testRestoreError}${this.#isTesting ? ' (retrying now)' : ''}`;
     const failures = { backup: this.#backupFailure?.message ?? null, testRestore };
-    const { intact, position, loss } = assessInventory(this.#inventory, recorded);
-    if (loss === null) return findRestoreProblem(intact, position, failures);
+    const { usable = [], loss = null } = this.#inventory.assess(position) ?? {};
+    if (loss === null) return findRestoreProblem(this.#inventory.inventory?.listing.backups ?? [], usable, failures);
     return failures.backup === null ? loss : `${loss}, and a new base backup failed: ${failures.backup}`;
+  }
+
+  /** Call this while another machine writes the archive, so that an outdated inventory is never shown. */
+  forgetInventory(): void {
+    this.#inventory.clear();
   }
 
   /** Makes the next `runIfDue` check the schedule, however recently it did so. */
@@ -130,6 +161,7 @@ export class BackupScheduler {
   forgetOutage(): void {
     if (this.#testRestoreError === this.#outageError) this.#testRestoreError = null;
     if (this.#backupFailure?.message === this.#outageError) this.#backupFailure = null;
+    this.#cleanupFailure &&= { ...this.#cleanupFailure, isLasting: false };
     this.markDue();
   }
 
@@ -140,7 +172,8 @@ export class BackupScheduler {
     const isCheckDue =
       performance.now() - this.#checkedAtMs >= CHECK_INTERVAL_MS ||
       isPeriodicWorkDue(this.#checkedAtWallMs, CHECK_INTERVAL_MS, Date.now());
-    if (this.#running !== null || this.#stopController.signal.aborted || !isCheckDue) return;
+    if (this.#stopController.signal.aborted || !isCheckDue) return;
+    if (this.#running !== null) return this.#refreshBesideTask(archive);
     this.#checkedAtMs = performance.now();
     this.#checkedAtWallMs = Date.now();
     this.#running = this.#runDueTasks(archive, position, topology)
@@ -154,21 +187,34 @@ export class BackupScheduler {
       });
   }
 
+  /** A backup or a test restore can take hours, and the status must follow the archive and its keys meanwhile. */
+  #refreshBesideTask(archive: Archive): void {
+    if (performance.now() < this.#nextRefreshAtMs) return;
+    this.#nextRefreshAtMs = Number.POSITIVE_INFINITY;
+    // The archiver itself reports a storage that cannot be read.
+    void this.#inventory
+      .refresh(archive)
+      .catch(() => undefined)
+      .then(() => {
+        this.#nextRefreshAtMs = performance.now() + REFRESH_INTERVAL_MS;
+      });
+  }
+
   /** Removes expired objects ahead of schedule. Called when the archive is full. */
   async freeSpace(archive: Archive): Promise<void> {
     if (this.#running !== null || performance.now() - this.#cleanedAtMs < CLEANUP_INTERVAL_WHEN_FULL_MS) return;
-    await this.refresh(archive);
-    await this.#removeExpiredAndUnfinishedObjects(archive);
+    await this.#refreshAndCleanUp(archive, true);
   }
 
-  /** Reloads the inventory and the time of the last test restore. */
-  async refresh(archive: Archive): Promise<void> {
-    this.#inventory = await readInventory(archive, this.#inventory);
+  /** Reloads the time of the last test restore, and the inventory. Returns the inventory if it was listed again. */
+  async refresh(archive: Archive, isForced = false): Promise<Inventory | null> {
+    const inventory = await this.#inventory.refresh(archive, isForced);
     const { atMs, failure } = await archive.readTestRestoreRecord();
     // A failure that could not be recorded in the archive holds until a later test restore has succeeded.
     this.#testRestoreError = failure ?? (atMs === this.#verifiedAtMs ? this.#testRestoreError : null);
     if (atMs !== this.#verifiedAtMs) this.#testRestoreSkipped = undefined;
     this.#verifiedAtMs = atMs;
+    return inventory;
   }
 
   async stop(): Promise<void> {
@@ -177,10 +223,14 @@ export class BackupScheduler {
   }
 
   async #runDueTasks(archive: Archive, recorded: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
-    await this.refresh(archive);
+    // A cleanup that has failed for the first time is repeated at once, to tell a brief fault from a lasting one.
+    const hasListed = await this.#refreshAndCleanUp(archive, this.#cleanupFailure?.isLasting === false);
+    await archive.restoreOwnerRecord();
     if (recorded.history.length > 0)
       await archive.putHistory(recorded.timeline, formatTimelineHistory(recorded.history));
-    const { intact, position, loss } = assessInventory(this.#inventory, recorded);
+    const assessment = this.#inventory.assess(recorded);
+    if (assessment === null) return;
+    const { usable, position, loss } = assessment;
     if (loss !== null && loss !== this.#reportedLoss)
       this.#options.emit(
         'archive-damaged',
@@ -188,18 +238,13 @@ export class BackupScheduler {
         `A check of the archive found that ${loss}. A new base backup is taken.`,
       );
     this.#reportedLoss = loss;
-    const mustReplaceIncrementalBackup = this.#testRestoreError !== null && intact.at(-1)?.basedOn !== undefined;
     const needsBackup =
       loss !== null ||
-      mustReplaceIncrementalBackup ||
-      isBackupDue(intact, position, this.#options.backupIntervalMs, Date.now(), this.#options.backupTime);
-    // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
-    // ones to expire.
-    if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS)
-      await this.#removeExpiredAndUnfinishedObjects(archive);
+      isBackupDue(usable, position, this.#options.backupIntervalMs, Date.now(), this.#options.backupTime);
     if (needsBackup) {
-      await this.#takeBackup(archive, position, topology);
-      await this.#removeExpiredAndUnfinishedObjects(archive);
+      // The first cleanup frees space for the backup, and the second one removes what the backup lets expire.
+      if (!hasListed && this.#backupFailure === null) await this.#refreshAndCleanUp(archive, true);
+      await this.#takeBackup(archive, assessment, topology);
     }
     // A backup from `backup create` or from another machine also ends a series of failures.
     this.#backupFailure = null;
@@ -218,10 +263,10 @@ export class BackupScheduler {
     try {
       // A test restore reads only the newest backup and its WAL, so everything is checked first.
       if (performance.now() >= this.#archiveCheckValidUntilMs) {
-        await archive.recordDamage((await checkArchive(archive, this.#stopController.signal)).damage);
+        await archive.recordDamage((await checkArchive(archive, this.#stopController.signal, this.#options)).damage);
         this.#archiveCheckValidUntilMs = performance.now() + this.#options.verifyIntervalMs;
         await this.refresh(archive);
-        if (assessInventory(this.#inventory, position).loss !== null) return this.markDue();
+        if (this.#inventory.assess(position)?.loss) return this.markDue();
       }
       await verify(archive);
       this.#archiveCheckValidUntilMs = 0;
@@ -273,49 +318,44 @@ export class BackupScheduler {
   }
 
   /**
-   * Takes a backup from a replica, to keep the load off the primary. There are two fallbacks:
-   *
-   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup starts before
-   *    the archived WAL.
-   * 2. A full backup is taken if the incremental backup fails. That happens on a server that was cloned or rewound
-   *    since the last full backup.
+   * Takes a backup from a replica, to keep the load off the primary. The primary is used if there is no replica, if the
+   * replica's backup fails, or if that backup starts before the archived WAL.
    */
   async #takeBackup(
     archive: Archive,
-    position: ArchivedPosition,
+    { position, lostIds, loss }: BackupAssessment,
     { primary, replicas }: ArchiverTopology,
   ): Promise<void> {
     // If the current segment is incomplete in the archive, only the primary's backup helps, which begins a new segment.
     const servers = [...(position.sinceLsn > position.lsn ? [] : replicas.slice(0, 1)), ...(primary ? [primary] : [])];
-    const { intact, lostIds, loss } = assessInventory(this.#inventory, position);
-    // After a loss or a failed test restore, more may be damaged than is known, so take a full backup.
-    const baseBackupId =
-      loss !== null || this.#testRestoreError !== null
-        ? null
-        : chooseBaseForIncrementalBackup(intact, position, this.#options, Date.now());
-    const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
-    for (const [i, { server, base }] of attempts.entries()) {
-      try {
-        const record = await this.#copyServer(archive, server, base, lostIds);
-        this.#inventory = await readInventory(archive, this.#inventory);
-        this.#backupFailure = null;
-        if (loss !== null) this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
-        const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
-        this.#options.emit(
-          'backup-taken',
-          server.id,
-          `${record.basedOn ? 'An incremental' : 'A base'} backup of ${server.id} was added to the archive, and every file was checked: ${size}.`,
-        );
-        return;
-      } catch (error) {
-        const next = attempts[i + 1];
+    for (const [i, server] of servers.entries()) {
+      let note = '';
+      const onWalSummaries = (): void => {
+        note = ` It is a full one despite summarize_wal, because ${INCREMENTAL_DEFECT}.`;
+      };
+      const record = await this.#copyServer(archive, server, position.sinceLsn, {
+        replaces: lostIds,
+        onWalSummaries,
+      }).catch((error: Error) => {
+        const next = servers[i + 1];
         if (next === undefined || this.#stopController.signal.aborted) throw error;
         this.#options.emit(
           'decision',
           server.id,
-          `A backup of ${server.id} failed: ${formatErrorWithDetail(error as Error)}. ${next.base === null ? 'A full' : 'An incremental'} backup of ${next.server.id} is taken instead.`,
+          `A backup of ${server.id} failed: ${formatErrorWithDetail(error)}. A full backup of ${next.id} is taken instead.`,
         );
-      }
+      });
+      if (!record) continue;
+      const inventory = await this.#inventory.refresh(archive, true);
+      this.#backupFailure = null;
+      if (loss !== null) this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
+      const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
+      this.#options.emit(
+        'backup-taken',
+        server.id,
+        `A base backup of ${server.id} was added to the archive, and every file was checked: ${size}.${note}`,
+      );
+      return await this.#cleanUp(archive, inventory);
     }
   }
 
@@ -323,13 +363,12 @@ export class BackupScheduler {
   async #copyServer(
     archive: Archive,
     server: ClusterServerAddress,
-    base: string | null,
-    replaces: readonly string[],
+    intactSinceLsn: Lsn,
+    details: Pick<BackupOptions, 'replaces' | 'onWalSummaries'>,
   ): Promise<BackupRecord> {
-    const intactSinceLsn = this.#inventory.wal?.intactSinceLsn ?? 0n;
     let startLsn = 0n;
     const options: BackupOptions = {
-      replaces,
+      ...details,
       readClock: Date.now,
       onStart: ({ lsn }) => {
         startLsn = lsn;
@@ -342,7 +381,7 @@ export class BackupScheduler {
     };
     const source = { id: server.id, endpoint: this.#options.endpointOf(server) };
     try {
-      return await takeBackupToArchive(archive, source, this.#stopController.signal, base, options);
+      return await takeBackupToArchive(archive, source, this.#stopController.signal, options);
     } finally {
       this.#runningBackup = undefined;
     }
@@ -356,36 +395,28 @@ export class BackupScheduler {
     this.#options.emit('backup-failed', null, message);
   }
 
-  async #removeExpiredAndUnfinishedObjects(archive: Archive): Promise<void> {
+  /** Each listing of the archive is followed by a cleanup. Returns true if the archive was listed. */
+  async #refreshAndCleanUp(archive: Archive, isForced: boolean): Promise<boolean> {
+    const inventory = await this.refresh(archive, isForced);
+    await this.#cleanUp(archive, inventory);
+    return inventory !== null;
+  }
+
+  /** Records a failure of the cleanup instead of throwing it, so that it never prevents a backup. */
+  async #cleanUp(archive: Archive, inventory: Inventory | null): Promise<void> {
+    if (inventory === null || !this.#options.cleansUp) return;
     this.#cleanedAtMs = performance.now();
-    const { damagedIds } = this.#inventory;
-    const listing = await archive.readListing();
-    const backups = [...(listing.standaloneBackups ?? []), ...listing.backups];
-    const expired = findExpiredObjects({ ...listing, damagedIds }, this.#options, Date.now());
-    const { unreadableIds, standaloneIds } = await archive.readBackupInventory();
-    // A backup whose record cannot be read goes with the first later backup that expires. A standalone one cannot be
-    // taken again, so it stays until the operator repairs or deletes it, with its WAL and configuration.
-    const unreadable = unreadableIds.filter(
-      id => !standaloneIds.includes(id) && expired.backups.some(backup => backup.id > id),
-    );
-    const keepsOldObjects = unreadableIds.some(id => standaloneIds.includes(id));
-    const firstLsn = keepsOldObjects ? (listing.backups[0]?.startLsn ?? 0n) : 0n;
-    const keep = formatDuration(this.#options.retentionMs);
-    for (const id of [...expired.backups.map(backup => backup.id), ...unreadable]) {
-      await archive.removeBackup(id);
-      const why = listing.standaloneBackups?.some(backup => backup.id === id)
+    const onExpired = ({ id, isStandalone }: InventoryEntry): void => {
+      const why = isStandalone
         ? 'enough later weekly, monthly or yearly backups are kept'
-        : `backups.keep is ${keep}`;
+        : `backups.keep is ${formatDuration(this.#options.retentionMs)}`;
       this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because ${why}.`);
-    }
-    for (const { id } of expired.newStandaloneBackups) await archive.markStandalone(id);
-    for (const { name, endLsn } of expired.wal) if (endLsn > firstLsn) await archive.storage.remove(name);
-    const retained = keepsOldObjects ? [] : backups.filter(backup => !expired.backups.includes(backup));
-    for (const object of findExpiredConfigurations(await archive.listConfigurations(), retained))
-      await archive.storage.remove(configurationObjectName(object));
-    for (const id of await archive.listUnfinishedBackups())
-      if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);
-    if (expired.backups.length + expired.newStandaloneBackups.length > 0)
-      this.#inventory = await readInventory(archive, this.#inventory);
+    };
+    const plan = planCleanup(inventory, this.#options, Date.now());
+    this.#cleanupFailure = await cleanUpArchive(archive, inventory, plan, onExpired, this.#stopController.signal).then(
+      () => null,
+      (error: Error) => ({ message: error.message, isLasting: isRefusal(error) || this.#cleanupFailure !== null }),
+    );
+    if (plan.expired.length + plan.newStandaloneBackups.length > 0) await this.#inventory.refresh(archive, true);
   }
 }

@@ -1,7 +1,8 @@
 // Streams a base backup from a server into the archive, in compressed chunks.
 
-import { formatBackupId } from '@understudy/core/archive';
+import { type ArchivedBackup, collectSegments, formatBackupId } from '@understudy/core/archive';
 import { formatLsn, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
+import { walSegmentStart } from '@understudy/core/wal';
 import { freeBuffer, markBufferFreeable } from '@understudy/os';
 import {
   type Connection,
@@ -13,8 +14,6 @@ import {
 import {
   type BackupSink,
   type BaseBackupOptions,
-  BLOCK_BYTES,
-  BLOCKS_PER_SEGMENT,
   streamBaseBackup,
   TarArchiveHasher,
 } from '@understudy/postgres/datadir';
@@ -26,7 +25,9 @@ import {
   parseManifest,
 } from '@understudy/postgres/formats';
 import type { Tablespace } from '@understudy/postgres/instance';
-import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
+import type { Archive } from './archive.ts';
+import { type BackupRecord, toArchivedBackup } from './records.ts';
+import { renewObject } from './storage/storage.ts';
 import { findWrongCopyInBackup } from './wal-scan.ts';
 
 /** A backup is stored in chunks of this size. Each chunk is compressed, uploaded, verified and fetched separately. */
@@ -41,53 +42,49 @@ export interface BackupOptions
   readonly id?: string;
   /** Returns the primary's time in Unix milliseconds. The default is the clock of the server that is copied. */
   readonly readClock?: () => number;
+  /** Called if the server has `summarize_wal` on, so that its operator may expect an incremental backup. */
+  readonly onWalSummaries?: () => void;
 }
 
 /**
- * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup
- * needs the archive's WAL from its start on. After an error the partial backup is removed at once, in case the
+ * Takes a full base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The
+ * backup needs the archive's WAL from its start on. After an error the partial backup is removed at once, in case the
  * archive has run out of space.
  *
- * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes
- *   since that backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBackupToArchive(
   archive: Archive,
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
-  fullBackupId: string | null = null,
-  { id = formatBackupId(Date.now()), replaces = [], readClock, ...callbacks }: BackupOptions = {},
+  { id = formatBackupId(Date.now()), replaces = [], readClock, onWalSummaries, ...callbacks }: BackupOptions = {},
 ): Promise<BackupRecord> {
   return await withConnection(
     server.endpoint,
     { timeoutMs: null, applicationName: 'understudy_backup', signal },
     async connection => {
       const [version] = await connection.query(
-        "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
+        "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text, pg_catalog.current_setting('summarize_wal', true) AS summaries",
       );
-      const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
-      const priorManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
+      if (version?.[0]?.['summaries'] === 'on') onWalSummaries?.();
+      const archivedLsn = (await archive.readPosition())?.lsn ?? 0n;
       const superuserRole = await findSuperuserRole(connection);
       const sink = new ChunkUploadSink(archive, id);
       try {
         const major = Math.floor(Number(version?.[0]?.['number']) / 10_000);
-        const { haveDatabasesChanged } = await streamBaseBackup(connection, major, sink, {
-          priorManifest,
-          ...callbacks,
-        });
+        const { haveDatabasesChanged } = await streamBaseBackup(connection, major, sink, callbacks);
         const metadata = {
           id,
           from: server.id,
           serverVersion: version?.[0]?.['text'] ?? '',
           ...(superuserRole !== DEFAULT_SUPERUSER && { superuserRole }),
-          ...(basedOn && { basedOn }),
           ...(replaces.length > 0 && { replaces }),
         };
         const record = await verifyBackup(connection, metadata, archive, sink, readClock);
         const copy =
           haveDatabasesChanged && (await findWrongCopyInBackup(archive, toArchivedBackup(record), major, signal));
         if (copy) throw new PostgresError('clone-unverified', `the backup must be taken again, because ${copy}`);
+        await renewOlderObjects(archive, toArchivedBackup(record), archivedLsn);
         await archive.completeBackup(record, Buffer.concat(sink.manifest));
         return record;
       } catch (error) {
@@ -105,10 +102,19 @@ async function findSuperuserRole(connection: Connection): Promise<string> {
   return SUPERUSER_NAMES.find(name => rows.some(({ rolname }) => rolname === name)) ?? DEFAULT_SUPERUSER;
 }
 
-async function supportsIncrementalBackup(connection: Connection): Promise<boolean> {
-  const [rows] = await connection.query(`SELECT name FROM pg_catalog.pg_settings
-    WHERE (name, setting) IN (('summarize_wal', 'on'), ('block_size', '${BLOCK_BYTES}'), ('segment_size', '${BLOCKS_PER_SEGMENT}'))`);
-  return rows?.length === 3;
+/**
+ * Renews the objects from before the backup that a restore of it needs. A replica's backup begins at its last
+ * restartpoint, whose segment can be weeks old if little is written. The checkpoint record may be in the next segment.
+ *
+ * @param archivedLsn The archive's position when the backup began.
+ */
+async function renewOlderObjects(archive: Archive, backup: ArchivedBackup, archivedLsn: Lsn): Promise<void> {
+  if (walSegmentStart(backup.startLsn, archive.owner.segmentBytes) < archivedLsn) {
+    const { segments } = collectSegments(await archive.readWalListing(), backup, backup.timeline);
+    for (const { name, startLsn } of segments.slice(0, 2).flatMap(({ parts }) => parts))
+      if (startLsn < archivedLsn) await renewObject(archive.storage, name);
+  }
+  await archive.renewRecords(backup.timeline);
 }
 
 async function queryClock(connection: Connection): Promise<number> {
@@ -120,7 +126,7 @@ async function queryClock(connection: Connection): Promise<number> {
 
 async function verifyBackup(
   connection: Connection,
-  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'superuserRole' | 'basedOn' | 'replaces'>,
+  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'superuserRole' | 'replaces'>,
   archive: Archive,
   sink: ChunkUploadSink,
   readClock: BackupOptions['readClock'],
@@ -137,7 +143,7 @@ async function verifyBackup(
     startLsn: formatLsn(startLsn),
     endLsn: formatLsn(endLsn),
     endedAtMs,
-    sequence: ((await archive.listBackups()).at(-1)?.sequence ?? 0) + 1,
+    sequence: (await archive.findLastSequence()) + 1,
     bytes: sink.bytes,
     storedBytes,
     files: digests.size,

@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ClusterConfiguration } from '@understudy/core/archive';
 import { readLastEditTime, readServerConfiguration } from '@understudy/postgres/config';
 import type { Archive } from './archive.ts';
-import { nullIfDamaged } from './storage/storage.ts';
+import { nullIfUnreadable } from './storage/storage.ts';
 
 /** Beyond this many changes during an outage of the storage, the oldest are dropped, and a restore warns of the gap. */
 export const MAX_PENDING_CHANGES = 100;
@@ -72,6 +72,6 @@ async function readNewestRecord(archive: Archive, position: ArchivedPosition): P
   const object = (await archive.listConfigurations()).at(-1);
   const sequence = Math.max(object?.sequence ?? 0, position.configuration ?? 0);
   const configuration =
-    object?.sequence === sequence ? await archive.readConfiguration(object).catch(nullIfDamaged) : null;
+    object?.sequence === sequence ? await archive.readConfiguration(object).catch(nullIfUnreadable) : null;
   return { archive, sequence, configuration, validUntilMs: performance.now() + CHECK_INTERVAL_MS };
 }

@@ -1,11 +1,13 @@
 // What the supervisor and the commands need of an archive. The program that fills it is main.ts.
 
-export { Archive, type BackupRecord, type DamageRecord } from './archive.ts';
+export { Archive } from './archive.ts';
 export { checkArchive } from './check-archive.ts';
-export { addBackupToArchive, createSingleBackup } from './manual-backup.ts';
+export { addBackupToArchive, createSingleBackup, removeSingleBackup } from './manual-backup.ts';
 export * from './messages.ts';
+export { findOtherBackups } from './other-tools.ts';
 export { type RecoveryStopPoint, restoreToPointInTime } from './point-in-time-recovery.ts';
-export { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
+export type { BackupRecord, DamageRecord } from './records.ts';
+export { estimateRestoreBytes, findRecordOfPlan, formatWalGapError } from './recovery-plan.ts';
 export {
   queryRestoredData,
   type RestoredConfiguration,

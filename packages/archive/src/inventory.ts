@@ -1,63 +1,107 @@
-// The archiver's inventory of the archive, built from listings and from the recorded damage.
+// Lists an archive and reads its small objects, to take the inventory of core/src/archive/inventory.ts.
 
-import { isDeepStrictEqual } from 'node:util';
 import {
-  type ArchivedBackup,
-  type ArchivedPosition,
-  assessBackups,
-  type BackupAssessment,
+  type ArchivedHistory,
+  type BackupFolder,
+  backupRecordName,
   findIntactWalStart,
+  getBackupIdOfObject,
+  type Inventory,
+  listKeySamples,
+  type ObjectFault,
+  parseWalObjectName,
+  takeInventory,
+  type WalArchiveObject,
 } from '@understudy/core/archive';
-import { type Lsn, maxLsn } from '@understudy/core/cluster';
-import { type Archive, toArchivedBackup } from './archive.ts';
+import { type BackupRecord, type DamageRecord, parseBackupRecord, toArchivedBackup } from './records.ts';
+import { type ArchiveStorage, type StoredObject, toObjectFault } from './storage/storage.ts';
 
-/** The WAL is listed again after this time for each object, which is about one request to a bucket in a minute. */
-const LISTING_INTERVAL_PER_OBJECT_MS = 60;
-const MAX_LISTING_INTERVAL_MS = 3_600_000;
-/** A listing can miss objects that are being merged or have just expired, so a loss counts only if it repeats. */
-const LISTING_ATTEMPTS = 3;
+/** A listing can miss the parts of the last segment while they are merged, so that gap counts only if it repeats. */
+const WAL_LISTING_ATTEMPTS = 3;
 
-type SizedBackup = ArchivedBackup & { readonly bytes: number };
-
-export interface ArchiveInventory {
-  /** In the order in which they were taken, and without the standalone ones. */
-  readonly backups: readonly SizedBackup[];
-  readonly damagedIds: readonly string[];
-  /** Null until the WAL has been listed. The result holds for `inputs`, until a time on the monotonic clock. */
-  readonly wal: { readonly intactSinceLsn: Lsn; readonly inputs: unknown; readonly validUntilMs: number } | null;
+export interface ArchiveInventory extends Inventory {
+  /** The records that can be read, by the backup's ID. */
+  readonly records: ReadonlyMap<string, BackupRecord>;
+  /** The objects that are known not to be readable, by name. */
+  readonly faults: ReadonlyMap<string, ObjectFault>;
+  /** The number of objects that were listed. */
+  readonly objectCount: number;
 }
 
-export const EMPTY_INVENTORY: ArchiveInventory = { backups: [], damagedIds: [], wal: null };
-
-/** Assesses the backups, and returns the position with the `sinceLsn` that the listing supports. */
-export function assessInventory(
-  { backups, damagedIds, wal }: ArchiveInventory,
-  recorded: ArchivedPosition,
-): BackupAssessment<SizedBackup> & { readonly position: ArchivedPosition } {
-  const position = { ...recorded, sinceLsn: maxLsn(recorded.sinceLsn, wal?.intactSinceLsn ?? 0n) };
-  return { ...assessBackups(backups, damagedIds, position), position };
+/**
+ * Throws `ArchiveError` only if the storage or the key file fails as a whole.
+ *
+ * @param history Must have been read before, so that the listing includes all WAL up to its position.
+ */
+export async function readInventory(
+  storage: ArchiveStorage,
+  history: ArchivedHistory,
+  damage: DamageRecord,
+): Promise<ArchiveInventory> {
+  const [{ folders, records, faults }, { wal, objects }] = await Promise.all([
+    readBackupFolders(storage),
+    listWalUpToPosition(storage, history),
+  ]);
+  addColdObjects(faults, objects);
+  for (const name of damage.walNames) faults.set(name, { state: 'damaged', why: `${name} is damaged` });
+  const samples = storage.assertKeyFits ? [...listKeySamples(folders, wal, history.segmentBytes)] : [];
+  await Promise.all(
+    samples
+      .filter(name => !faults.has(name))
+      .map(name => storage.assertKeyFits?.(name).catch(error => faults.set(name, toObjectFault(error)))),
+  );
+  const inventory = takeInventory({ ...history, folders, wal, faults, damagedIds: damage.backupIds });
+  const objectCount = folders.reduce((count, { names }) => count + names.length, wal.length);
+  return { ...inventory, records, faults, objectCount };
 }
 
-/** Lists the backups, and the WAL unless the previous listing is recent. Throws `ArchiveError`. */
-export async function readInventory(archive: Archive, previous: ArchiveInventory): Promise<ArchiveInventory> {
-  for (let attempt = 1, { wal } = previous; ; attempt += 1, wal = null) {
-    const position = await archive.readPosition();
-    const { records, unreadableIds, incompleteIds, standaloneIds } = await archive.readBackupInventory();
-    const { backupIds, walNames } = await archive.readDamageRecord();
-    const backups = records
-      .filter(({ id }) => !standaloneIds.includes(id))
-      .map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
-    const ids = records.map(({ id }) => id);
-    const damagedIds = [...unreadableIds, ...ids.filter(id => incompleteIds.includes(id) || backupIds.includes(id))];
-    if (position === null) return { backups, damagedIds, wal: null };
-    const inputs = [position.timeline, position.sinceLsn, ids, walNames];
-    if (wal !== null && performance.now() < wal.validUntilMs && isDeepStrictEqual(inputs, wal.inputs))
-      return { backups, damagedIds, wal };
-    const objects = (await archive.listWal(null)).filter(({ name }) => !walNames.includes(name));
-    const intactSinceLsn = findIntactWalStart(objects, position, archive.owner.segmentBytes);
-    const validUntilMs =
-      performance.now() + Math.min(objects.length * LISTING_INTERVAL_PER_OBJECT_MS, MAX_LISTING_INTERVAL_MS);
-    const inventory = { backups, damagedIds, wal: { intactSinceLsn, inputs, validUntilMs } };
-    if (attempt === LISTING_ATTEMPTS || assessInventory(inventory, position).loss === null) return inventory;
+/** Lists the objects of the base backups, and reads their records. */
+export async function readBackupFolders(storage: ArchiveStorage): Promise<{
+  readonly folders: readonly BackupFolder[];
+  readonly records: ReadonlyMap<string, BackupRecord>;
+  readonly faults: Map<string, ObjectFault>;
+}> {
+  const objects = await storage.list('base/');
+  const records = new Map<string, BackupRecord>();
+  const faults = new Map<string, ObjectFault>();
+  addColdObjects(faults, objects);
+  const readFolder = async (id: string, names: readonly string[]): Promise<readonly BackupFolder[]> => {
+    const name = backupRecordName(id);
+    try {
+      if (names.includes(name) && !faults.has(name)) {
+        const content = await storage.read(name);
+        // The backup has been deleted since it was listed.
+        if (content === null) return [];
+        records.set(id, parseBackupRecord(name, content));
+      }
+    } catch (error) {
+      faults.set(name, toObjectFault(error));
+    }
+    const record = records.get(id);
+    return [{ id, names, record: record ? { ...toArchivedBackup(record), pieces: record.pieces } : null }];
+  };
+  const namesById = Map.groupBy(
+    objects.map(({ name }) => name),
+    getBackupIdOfObject,
+  );
+  const folders = await Promise.all(namesById.entries().map(([id, names]) => readFolder(id, names)));
+  return { folders: folders.flat(), records, faults };
+}
+
+function addColdObjects(faults: Map<string, ObjectFault>, objects: readonly StoredObject[]): void {
+  for (const { name, isCold } of objects)
+    if (isCold)
+      faults.set(name, { state: 'cold', why: `${name} must be restored in the bucket before it can be read` });
+}
+
+async function listWalUpToPosition(
+  storage: ArchiveStorage,
+  { position, segmentBytes }: ArchivedHistory,
+): Promise<{ readonly wal: readonly WalArchiveObject[]; readonly objects: readonly StoredObject[] }> {
+  for (let attempt = 1; ; attempt += 1) {
+    const objects = await storage.list('wal/');
+    const wal = objects.flatMap(({ name }) => parseWalObjectName(name, segmentBytes) ?? []);
+    const isComplete = position === null || findIntactWalStart(wal, position, segmentBytes) < position.lsn;
+    if (isComplete || attempt === WAL_LISTING_ATTEMPTS) return { wal, objects };
   }
 }

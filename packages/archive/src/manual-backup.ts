@@ -13,9 +13,10 @@ import { type CopyProgress, parseLsn } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import { type BackupStart, retainWal } from '@understudy/postgres/datadir';
-import { Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
+import { Archive } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
-import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { type BackupRecord, toArchivedBackup } from './records.ts';
+import { ArchiveError, type ArchiveStorage, listNames, OWNER_FILE, POSITION_FILE } from './storage/storage.ts';
 import { WAL_TIMEOUT_MS } from './wal-scan.ts';
 import { archiveWal, queryIdentityAndWalPosition, type ServerIdentityAndWalPosition } from './wal-session.ts';
 
@@ -39,10 +40,12 @@ export async function addBackupToArchive(
   onProgress: ProgressListener,
 ): Promise<BackupRecord> {
   const id = formatManualBackupId(Date.now());
-  const record = await takeBackupToArchive(archive, server, new AbortController().signal, null, { id, onProgress });
+  const record = await takeBackupToArchive(archive, server, new AbortController().signal, { id, onProgress });
   const position = await waitForWalOfBackup(() => archive.readPosition(), record);
-  if (position !== null && isBackupUsable(toArchivedBackup(record), position)) return record;
-  await archive.removeBackup(id);
+  const isUsable = position !== null && isBackupUsable(toArchivedBackup(record), position);
+  if (!isUsable) await archive.removeBackup(id).catch(() => undefined);
+  await archive.recordRevision();
+  if (isUsable) return record;
   throw new ArchiveError('archive-gap', 'the archive has not received the WAL that the backup needs');
 }
 
@@ -90,7 +93,7 @@ export async function createSingleBackup(
       await archive.putConfiguration({ sequence: 1, atMs: 0, timeline: 0, lsn: 0n }, server.configuration);
     return await takeBackupWithWal(archive, server, serverWal, onProgress);
   } catch (error) {
-    await removeAllObjects(storage).catch(() => undefined);
+    await removeSingleBackup(archive).catch(() => undefined);
     throw error;
   }
 }
@@ -132,7 +135,7 @@ async function takeBackupWithWal(
       );
   };
   try {
-    const record = await takeBackupToArchive(archive, server, stop.signal, null, { onStart, onProgress });
+    const record = await takeBackupToArchive(archive, server, stop.signal, { onStart, onProgress });
     const position = await waitForWalOfBackup(async () => {
       stop.signal.throwIfAborted();
       return reached;
@@ -147,6 +150,8 @@ async function takeBackupWithWal(
   }
 }
 
-async function removeAllObjects(storage: ArchiveStorage): Promise<void> {
-  for (const { name } of await storage.list('')) await storage.remove(name);
+/** Removes the archive of a single backup. Its position goes first, after which it counts as unfinished. */
+export async function removeSingleBackup({ storage }: Archive): Promise<void> {
+  const names = (await listNames(storage, '')).filter(name => name !== OWNER_FILE);
+  for (const name of new Set([POSITION_FILE, ...names, OWNER_FILE])) await storage.remove(name);
 }

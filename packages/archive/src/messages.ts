@@ -38,6 +38,8 @@ export interface ArchiverOptions extends RetentionPolicy {
   readonly tls: TlsFilePaths | null;
   /** When base backups begin. Without it, each begins `backupIntervalMs` after the last. */
   readonly backupTime?: TimeOfDay | undefined;
+  /** False if nothing may be deleted from the archive. */
+  readonly cleansUp: boolean;
   /** Interval between test restores. */
   readonly verifyIntervalMs: number;
   readonly verifyOptions: VerifyRestoreOptions;

@@ -8,7 +8,9 @@
 import { join } from 'node:path';
 import {
   type ClockStep,
+  describeIncrementalRisk,
   listSourcesThatReach,
+  orderSourcesByTrust,
   type RecoveryPlan,
   type RecoverySource,
   type RecoveryTarget,
@@ -43,7 +45,7 @@ import {
   type RestorePurpose,
   readConfigurationRecord,
 } from './restored-data.ts';
-import { ArchiveError } from './storage/storage.ts';
+import { ArchiveError, isObjectError } from './storage/storage.ts';
 import { UnusableBackupError, unpackBackup } from './unpack-backup.ts';
 import { RecoveryWalFeeder } from './wal-feeder.ts';
 import { checkArchivedRecords, findStopRecord } from './wal-scan.ts';
@@ -85,6 +87,7 @@ export interface RecoveryStopPoint {
   readonly configuration: RestoredConfiguration | null;
   /** The base backup that the data came from. */
   readonly backupId: string;
+  readonly isIncremental: boolean;
   /** Why newer backups were passed over, as clauses without a final period. */
   readonly backupFailures: readonly string[];
   /** Set if the search for a target time found that the clock had been wrong. */
@@ -96,7 +99,7 @@ type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 
 /**
  * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
  * backup's manifest, replays the WAL written since the backup, and connects to every database. Understudy's roles in
- * the restored data get the passwords in `spec.credentials`. If a backup is unusable, the next older one is tried.
+ * the restored data get the passwords in `spec.credentials`. If a backup is unusable, another one is tried.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `restore-unverified`, `ArchiveError`
  */
@@ -118,27 +121,41 @@ export async function restoreToPointInTime(
         firstLaterTransaction: null,
         clockStep: null,
       };
-  const failures: UnusableBackupError[] = [];
-  for (const source of listSourcesThatReach(plan, stopLsn)) {
+  const sources = listSourcesThatReach(plan, stopLsn);
+  const failures = new Map<RecoverySource, ArchiveError>();
+  for (const source of orderSourcesByTrust(sources)) {
     const { id, basedOn } = source.backup;
-    if (failures.some(({ backupId }) => backupId === id || backupId === basedOn)) continue;
+    const isFutile = ([failed, error]: [RecoverySource, ArchiveError]): boolean =>
+      // A backup that is older than one whose WAL has failed needs that WAL too.
+      error instanceof UnusableBackupError
+        ? [id, basedOn].includes(error.backupId)
+        : sources.indexOf(source) > sources.indexOf(failed);
+    if (failures.entries().some(isFutile)) continue;
     if (id !== plan.backup.id) await options.beforeFallback?.(source);
     try {
       const result = await restoreFromSource(spec, archive, source, stopLsn, record, options);
+      const backupFailures = sources
+        .slice(0, sources.indexOf(source))
+        .map(
+          newer =>
+            failures.get(newer)?.message ?? newer.backup.trouble?.why ?? describeIncrementalRisk(newer.backup.id),
+        );
       return {
         ...result,
         stoppedBefore,
         clockStep,
         backupId: id,
-        backupFailures: failures.map(({ message }) => message),
+        isIncremental: basedOn !== undefined,
+        backupFailures,
       };
     } catch (error) {
       signal?.throwIfAborted();
-      if (!(error instanceof UnusableBackupError)) throw error;
-      failures.push(error);
+      if (!(error instanceof UnusableBackupError || isObjectError(error))) throw error;
+      failures.set(source, error);
     }
   }
-  if (failures[0]) throw new ArchiveError(failures[0].code, failures.map(({ message }) => message).join('; '));
+  const [first] = failures.values();
+  if (first) throw new ArchiveError(first.code, [...failures.values()].map(({ message }) => message).join('; '));
   throw new ArchiveError(
     'archive-gap',
     plan.endsAtGap ? formatWalGapError(plan) : `the base backup ${plan.backup.id} was taken after it`,

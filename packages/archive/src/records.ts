@@ -1,9 +1,84 @@
-// Validates the JSON records of an archive, which others may be able to write. Unknown keys are kept, because a newer
-// release may have added them.
+// Defines and validates the JSON records of an archive, which others may be able to write. Unknown keys are kept,
+// because a newer release may have added them.
 
+import {
+  type ArchivedBackup,
+  type ArchivedPosition,
+  type ArchiveSummary,
+  type ArchiveWriter,
+  backupRecordName,
+  type NumberedBackup,
+} from '@understudy/core/archive';
+import {
+  formatLsn,
+  parseLsn,
+  pick,
+  type WalPositionJson,
+  walPositionFromJson,
+  walPositionToJson,
+} from '@understudy/core/cluster';
 import { SUPERUSER_NAMES } from '@understudy/postgres/client';
 import * as z from 'zod/mini';
 import { ArchiveError } from './storage/storage.ts';
+
+/**
+ * Identifies the cluster that owns an archive. This record is the first object written to an archive. Each base
+ * backup writes it again, with the same content.
+ */
+export interface ArchivedClusterIdentity {
+  readonly schema: 1;
+  /**
+   * The cluster's ID. It distinguishes a cluster from those that were created from its data, which have the same system
+   * identifier but write different WAL on the same timelines.
+   */
+  readonly id: string;
+  readonly cluster: string;
+  /** PostgreSQL's system identifier, in decimal. */
+  readonly systemId: string;
+  readonly segmentBytes: number;
+}
+
+/** The metadata of a base backup. This record is written last, so a backup without a record is incomplete. */
+export interface BackupRecord {
+  readonly schema: 1;
+  readonly id: string;
+  /** Orders the backups without a clock. */
+  readonly sequence: number;
+  readonly replaces?: ArchivedBackup['replaces'];
+  readonly serverVersion: string;
+  readonly timeline: number;
+  readonly startLsn: string;
+  readonly endLsn: string;
+  readonly endedAtMs: number;
+  /** The ID of the member that the backup was taken from. */
+  readonly from: string;
+  /** The superuser for administrators, unless that is `postgres`. A new cluster from this backup logs in with it. */
+  readonly superuserRole?: string;
+  /** For an incremental backup, the ID of the underlying full backup. */
+  readonly basedOn?: string;
+  /** The uncompressed size. `storedBytes` is the size in the archive. */
+  readonly bytes: number;
+  readonly storedBytes: number;
+  readonly files: number;
+  /** Names of the chunks that hold the concatenated tar archives of the tablespaces and the data directory. */
+  readonly pieces: readonly string[];
+  /** The offset at which each tablespace's tar archive ends. Absent if there are no tablespaces. */
+  readonly tablespaces?: readonly { readonly oid: string; readonly endBytes: number }[];
+}
+
+/** The damage that reading the archive's objects has revealed, and that a listing does not show. */
+export interface DamageRecord {
+  readonly backupIds: readonly string[];
+  readonly walNames: readonly string[];
+}
+
+/** The outcome of the test restores so far. */
+export interface TestRestoreRecord {
+  /** When one last succeeded, or null if none has. */
+  readonly atMs: number | null;
+  /** Why the last one failed, if it did. */
+  readonly failure?: string;
+}
 
 const matching = (pattern: RegExp) => z.string().check(z.regex(pattern));
 const count = z.int().check(z.gte(0));
@@ -16,6 +91,17 @@ const backupId = matching(/^\w[\w.:-]*$/);
 const label = matching(/^\P{Cc}*$/u);
 
 const texts = z.record(z.string(), z.string());
+
+const summary = z.looseObject({
+  oldestAtMs: z.nullable(timeMs),
+  backups: count,
+  unusableBackups: z.optional(z.looseObject({ damaged: count, cold: count, keyMissing: count })),
+  lastBackupAtMs: z.nullable(timeMs),
+  provenAtMs: z.nullable(timeMs),
+  problem: z.nullable(
+    z.looseObject({ alarm: z.enum(['archive-unrestorable', 'backups-failing', 'cleanup-failing']), why: z.string() }),
+  ),
+});
 
 type RecordKind = 'owner' | 'backup' | 'position' | 'restore' | 'testRestore' | 'damage' | 'configuration';
 
@@ -58,6 +144,9 @@ const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
     sinceLsn: lsn,
     configuration: z.optional(count),
     writer: z.optional(z.looseObject({ directory: z.string(), fingerprint: z.string(), sequence: count })),
+    // The summary only informs, so one that does not fit must not make the position unreadable.
+    // oxlint-disable-next-line promise/valid-params -- This is the catch of zod.
+    summary: z.catch(z.optional(summary), () => undefined),
   }),
   restore: z.looseObject({ timeline, atMs: timeMs }),
   testRestore: z.looseObject({ atMs: z.nullable(timeMs), failure: z.optional(z.string()) }),
@@ -87,4 +176,67 @@ export function parseRecord<T>(kind: RecordKind, name: string, content: Buffer):
   } catch (error) {
     throw new ArchiveError('archive-damaged', `${name} cannot be read: ${(error as Error).message}`, { cause: error });
   }
+}
+
+/** Parses the object `name`, which must be the record of the backup that it names. Throws `archive-damaged`. */
+export function parseBackupRecord(name: string, content: Buffer): BackupRecord {
+  const record = parseRecord<BackupRecord>('backup', name, content);
+  if (name !== backupRecordName(record.id))
+    throw new ArchiveError('archive-damaged', `${name} is that of ${record.id}`);
+  return record;
+}
+
+export function toArchivedBackup({ basedOn, replaces, ...record }: BackupRecord): NumberedBackup {
+  return {
+    ...pick(record, 'id', 'sequence', 'timeline', 'endedAtMs'),
+    startLsn: parseLsn(record.startLsn),
+    endLsn: parseLsn(record.endLsn),
+    ...(basedOn && { basedOn }),
+    ...(replaces && { replaces }),
+  };
+}
+
+export interface PositionJson extends WalPositionJson {
+  readonly atMs: number;
+  /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
+  readonly sinceLsn: string;
+  readonly configuration?: number;
+  readonly writer?: ArchiveWriter;
+  readonly summary?: ArchiveSummary;
+}
+
+export const positionToJson = ({
+  atMs,
+  sinceLsn,
+  configuration,
+  writer,
+  summary,
+  ...position
+}: ArchivedPosition): PositionJson => ({
+  ...walPositionToJson(position),
+  atMs,
+  sinceLsn: formatLsn(sinceLsn),
+  ...(configuration !== undefined && { configuration }),
+  ...(writer && { writer }),
+  ...(summary && { summary }),
+});
+
+export const positionFromJson = ({
+  atMs,
+  sinceLsn,
+  configuration,
+  writer,
+  summary,
+  ...position
+}: PositionJson): ArchivedPosition => ({
+  ...walPositionFromJson(position),
+  atMs,
+  sinceLsn: parseLsn(sinceLsn),
+  ...(configuration !== undefined && { configuration }),
+  ...(writer && { writer }),
+  ...(summary && { summary }),
+});
+
+export function toJson(value: object): Buffer {
+  return Buffer.from(`${JSON.stringify(value, null, 2)}\n`);
 }

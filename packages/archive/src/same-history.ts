@@ -18,7 +18,7 @@ import { nullIfMissing, syncDirectory } from '@understudy/os';
 import { constants, open, readFile, realpath, stat } from '@understudy/os/fs';
 import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { Archive } from './archive.ts';
-import { ArchiveError, nullIfDamaged } from './storage/storage.ts';
+import { ArchiveError, toObjectFault } from './storage/storage.ts';
 import type { ServerIdentityAndWalPosition } from './wal-session.ts';
 
 const SEQUENCE_DIGITS = 16;
@@ -129,8 +129,10 @@ export async function assertArchiveIsServersPast(
   const [rows] = await queryOnce(endpoint, { timeoutMs: DIGEST_TIMEOUT_MS, signal }, sql);
   const serverDigest = rows?.[0]?.['digest'] ?? null;
   if (serverDigest === null) return;
-  const archived = await archive.readSegment({ name, startLsn, parts, lastPart }).catch(nullIfDamaged);
-  if (archived === null) {
+  const archived = await archive.readSegment({ name, startLsn, parts, lastPart }).catch(toObjectFault);
+  if ('state' in archived) {
+    // The inventory shows what is cold or lacks its key, and notices when that ends.
+    if (archived.state !== 'damaged') return;
     const damage = await archive.readDamageRecord();
     const walNames = [...new Set([...damage.walNames, ...parts.map(part => part.name)])];
     await archive.recordDamage({ ...damage, walNames });

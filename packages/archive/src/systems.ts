@@ -2,7 +2,7 @@
 // a new system, whose WAL cannot continue the old one's. The first system's objects are at the top of the archive, and
 // those of each later one are in `systems/ID/`. An object in `periods/` says from when on a system was the cluster's.
 
-import type { ArchiveStorage } from './storage/storage.ts';
+import { type ArchiveStorage, wrapStorage } from './storage/storage.ts';
 
 const PERIOD_NAME = /^periods\/(\d+)-(\d+)$/;
 
@@ -22,16 +22,5 @@ export const periodObjectName = (sinceMs: number, systemId: string): string => `
 
 /** Returns the part of the storage that holds a later system's objects. */
 export function storageOfSystem(storage: ArchiveStorage, systemId: string): ArchiveStorage {
-  const prefix = `systems/${systemId}/`;
-  return {
-    displayName: storage.displayName,
-    flushIntervalMs: storage.flushIntervalMs,
-    read: name => storage.read(prefix + name),
-    create: (name, content) => storage.create(prefix + name, content),
-    replace: (name, content) => storage.replace(prefix + name, content),
-    remove: name => storage.remove(prefix + name),
-    list: async start =>
-      (await storage.list(prefix + start)).map(each => ({ ...each, name: each.name.slice(prefix.length) })),
-    listChildren: start => storage.listChildren(prefix + start),
-  };
+  return wrapStorage(storage, {}, `systems/${systemId}/`);
 }

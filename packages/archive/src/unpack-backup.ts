@@ -20,7 +20,8 @@ import {
   findManifestMismatches,
   parseManifest,
 } from '@understudy/postgres/formats';
-import type { Archive, BackupRecord } from './archive.ts';
+import type { Archive } from './archive.ts';
+import type { BackupRecord } from './records.ts';
 import { ArchiveError } from './storage/storage.ts';
 
 /** Number of chunks that are fetched ahead of the one being unpacked. */
@@ -55,9 +56,8 @@ export async function unpackBackup(
   backup: ArchivedBackup,
   { tempPath, account, onProgress, signal }: UnpackOptions,
 ): Promise<void> {
-  const records = await archive.listBackups();
-  const record = requireRecord(records, backup.id);
-  const fullBackup = backup.basedOn === undefined ? null : requireRecord(records, backup.basedOn);
+  const record = await requireRecord(archive, backup.id);
+  const fullBackup = backup.basedOn === undefined ? null : await requireRecord(archive, backup.basedOn);
   const bytesTotal = record.bytes + (fullBackup?.bytes ?? 0);
   const startedAtMs = performance.now();
   let bytesDone = 0;
@@ -80,10 +80,10 @@ export async function unpackBackup(
   await rm(join(tempPath, 'tablespace_map'), { force: true });
 }
 
-function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {
-  const record = records.find(candidate => candidate.id === id);
-  if (!record) throw new UnusableBackupError(id, new Error('its backup.json is missing or damaged'));
-  return record;
+async function requireRecord(archive: Archive, id: string): Promise<BackupRecord> {
+  return await archive.readBackupRecord(id).catch((error: Error) => {
+    throw new UnusableBackupError(id, error);
+  });
 }
 
 /**

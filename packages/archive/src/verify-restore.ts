@@ -67,8 +67,9 @@ export async function verifyRestore(
   const result = await archive.planRecovery({ kind: 'newest' });
   if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
   // The last backup is tested, without a fallback. If it came from a replica, it may end before one that it replaces.
-  const lastId = (await archive.listBackups()).at(-1)?.id;
-  const source = result.plan.sources.find(({ backup }) => backup.id === lastId);
+  const usable = result.plan.sources.filter(({ backup }) => !backup.trouble);
+  const lastId = (await archive.listBackups()).findLast(({ id }) => usable.some(({ backup }) => backup.id === id))?.id;
+  const source = usable.find(({ backup }) => backup.id === lastId);
   const plan = { ...result.plan, ...source, isBackupFixed: true };
   if (plan.endsAtGap) throw new Error(formatWalGapError(plan));
   const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;

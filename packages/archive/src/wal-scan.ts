@@ -26,7 +26,7 @@ import {
 import { pollUntil } from '@understudy/os';
 import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
-import { ArchiveError, isDamageError } from './storage/storage.ts';
+import { ArchiveError, isObjectError } from './storage/storage.ts';
 
 /** Number of segments that are fetched concurrently. */
 const FETCH_BATCH_SIZE = 4;
@@ -34,7 +34,7 @@ const FETCH_BATCH_SIZE = 4;
 export const WAL_TIMEOUT_MS = 300_000;
 const LISTING_INTERVAL_MS = 1_000;
 
-/** A segment has disappeared, cannot be unpacked, or has an invalid record. */
+/** A segment has disappeared, cannot be read or unpacked, or has an invalid record. */
 export class DamagedSegmentError extends ArchiveError {
   readonly segment: RecoverySegment;
 
@@ -61,7 +61,7 @@ async function* readArchivedRecords(
     for (const [i, result] of results.entries()) {
       const segment = batch[i]!;
       if (result.status === 'rejected')
-        throw isDamageError(result.reason) ? new DamagedSegmentError(segment, result.reason) : result.reason;
+        throw isObjectError(result.reason) ? new DamagedSegmentError(segment, result.reason) : result.reason;
       yield reader.read(result.value, segment.startLsn);
       if (!reader.hasStopped || reader.lsn >= findWalEnd({ segments })) continue;
       const message = `${segment.name} has an invalid record at ${formatLsn(reader.lsn)}`;
@@ -93,7 +93,7 @@ export async function findWrongCopyInBackup(
 ): Promise<string | null> {
   for (let walEndLsn = 0n; ;) {
     const readLonger = async () => {
-      const source = collectSegments(await archive.readListing(), backup, backup.timeline);
+      const source = collectSegments(await archive.readWalListing(), backup, backup.timeline);
       return source.segments.length > 0 && findWalEnd(source) > walEndLsn ? source : null;
     };
     const source = await pollUntil(readLonger, { timeoutMs: WAL_TIMEOUT_MS, intervalMs: LISTING_INTERVAL_MS, signal });
@@ -161,7 +161,7 @@ async function scanSource(
       }
     }
   } catch (error) {
-    if (isDamageError(error)) return error;
+    if (isObjectError(error)) return error;
     throw error;
   }
   return source.endsAtGap ? new ArchiveError('archive-gap', formatWalGapError(source)) : undefined;
@@ -179,7 +179,7 @@ export async function* findTableDropsNewestFirst(
   let oldestScannedLsn: bigint | null = null;
   for (const backup of listing.backups.toSorted((a, b) => Number(b.endLsn - a.endLsn))) {
     const result = planRecovery({ ...listing, backups: [backup] }, { kind: 'newest' });
-    if (!result.ok) continue;
+    if (!result.ok || backup.trouble) continue;
     const endLsn = oldestScannedLsn;
     const segments = result.plan.segments.filter(({ startLsn }) => endLsn === null || startLsn <= endLsn);
     const drops: TransactionRecord[] = [];

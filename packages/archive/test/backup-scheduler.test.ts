@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { Archive, type BackupRecord } from '../src/archive.ts';
+import { Archive } from '../src/archive.ts';
 import { BackupScheduler, type BackupSchedulerOptions } from '../src/backup-scheduler.ts';
 import { openArchiveStorage } from '../src/storage/open.ts';
 import { ArchiveError } from '../src/storage/storage.ts';
@@ -18,12 +18,12 @@ async function createArchiveWithBackup(): Promise<Archive> {
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }));
   const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1024 * 1024 } as const;
   const archive = await Archive.openOrCreate(await openArchiveStorage(directory, null), owner, true);
-  const backup = { id: 'b', timeline: 1, startLsn: '0/1000000', endLsn: '0/2000000', endedAtMs: Date.now() };
-  vi.spyOn(archive, 'readBackupInventory').mockResolvedValue({
-    records: [backup as BackupRecord],
-    unreadableIds: [],
-    incompleteIds: [],
-    standaloneIds: [],
+  const backup = { id: 'b', sequence: 1, timeline: 1, startLsn: 0x1000000n, endLsn: 0x2000000n, endedAtMs: Date.now() };
+  const empty = await archive.readInventory();
+  vi.spyOn(archive, 'readInventory').mockResolvedValue({
+    ...empty,
+    entries: [{ id: 'b', backup, trouble: null, isStandalone: false, hasLabel: true }],
+    listing: { ...empty.listing, backups: [backup] },
   });
   // The backup has no objects, which must not count as damage here.
   vi.spyOn(archive, 'recordDamage').mockResolvedValue();
@@ -33,6 +33,7 @@ async function createArchiveWithBackup(): Promise<Archive> {
 const createScheduler = (verify: () => Promise<void>, emit: BackupSchedulerOptions['emit']): BackupScheduler =>
   new BackupScheduler({
     backupIntervalMs: DAY_MS,
+    cleansUp: true,
     retentionMs: DAY_MS,
     verifyIntervalMs: DAY_MS,
     verify,
@@ -93,7 +94,8 @@ test('a test restore that cannot run is reported as that, and casts no doubt on 
   await expect.poll(() => kinds, { timeout: 20_000 }).toEqual(['test-restore-skipped']);
   await scheduler.stop();
   expect(scheduler.findRestoreProblem(POSITION)).toBeNull();
-  expect(scheduler.summarize(POSITION)).toMatchObject({ provenAtMs: null, testRestoreSkipped: 'no room' });
+  expect(scheduler.summarize(POSITION)).toMatchObject({ provenAtMs: null });
+  expect(scheduler.activity.testRestoreSkipped).toBe('no room');
 });
 
 test('the second failed backup in a row is an alarm, although an earlier backup is usable', async () => {
@@ -102,6 +104,7 @@ test('the second failed backup in a row is an alarm, although an earlier backup 
   const errors: (string | null)[] = [];
   const scheduler: BackupScheduler = new BackupScheduler({
     backupIntervalMs: 0,
+    cleansUp: true,
     retentionMs: 0,
     verifyIntervalMs: DAY_MS,
     verify: () => expect.unreachable(),
@@ -140,6 +143,7 @@ test('a backup that moves on to the primary says why', async () => {
   const messages: string[] = [];
   const scheduler = new BackupScheduler({
     backupIntervalMs: 0,
+    cleansUp: true,
     retentionMs: 0,
     verifyIntervalMs: DAY_MS,
     verify: () => expect.unreachable(),

@@ -93,8 +93,8 @@ describe('damage', () => {
   it('is found if only archive.json is plain', async () => {
     await archive.storage.create('a', WAL);
     writeFileSync(join(root, 'archive.json'), JSON.stringify(OWNER));
-    const storage = await openArchiveStorage(root, keyFile, { readsPlainArchive: true });
-    await expect(storage.read('a')).rejects.toThrow('one of them was replaced');
+    await expect((await openArchiveStorage(root, keyFile)).read('a')).rejects.toThrow('is not encrypted');
+    await expect((await openArchiveStorage(root, null)).read('a')).rejects.toThrow('a is encrypted');
     await expect(archive.putWal(RANGE, WAL)).rejects.toMatchObject(KEY_ERROR);
   });
 });
@@ -135,13 +135,15 @@ describe('a key that does not fit', () => {
   });
 });
 
-it('reads a plain archive despite a key only if asked to, and never writes to it', async () => {
+it('refuses a plain archive if there is a key, and says how to read it', async () => {
   const path = join(directory, 'plain');
-  const object = await (await open(null, path)).putWal(RANGE, WAL);
-  await expect(open(keyFile, path)).rejects.toThrow('is not encrypted');
-  const plain = (await Archive.openIfExists(await openArchiveStorage(path, keyFile, { readsPlainArchive: true })))!;
-  expect(await plain.readWal(object)).toEqual(WAL);
-  await expect(plain.recordTestRestore({ atMs: 1 })).rejects.toMatchObject(KEY_ERROR);
+  await open(null, path);
+  const storage = await openArchiveStorage(path, keyFile);
+  await expect(Archive.openIfExists(storage)).rejects.toMatchObject({
+    ...KEY_ERROR,
+    message: expect.stringMatching(/is not encrypted.*--from-plain/),
+  });
+  await expect(storage.replace('proof.json', WAL)).rejects.toMatchObject(KEY_ERROR);
 });
 
 it('changes the key: either opens new objects, records get the new key, and old WAL is not called damaged', async () => {
@@ -158,7 +160,10 @@ it('changes the key: either opens new objects, records get the new key, and old 
     expect(await reader.readWal(newWal)).toEqual(WAL);
     expect((await reader.readListing()).inPlaceRestores).toHaveLength(1);
   }
-  await expect(checkArchive(withNew)).rejects.toMatchObject(KEY_ERROR);
-  await expect(withNew.putWal(RANGE, WAL)).rejects.toMatchObject(KEY_ERROR);
+  const { problems, damage } = await checkArchive(withNew);
+  expect(problems.join()).toContain(`opens ${oldWal.name}`);
+  expect(damage.walNames).toEqual([]);
   expect(await withOld.readWal(oldWal)).toEqual(WAL);
+  // The archiver streams the current segment again after a restart, and must not be stuck on its earlier parts.
+  expect(await withNew.readWal(await withNew.putWal(RANGE, WAL))).toEqual(WAL);
 });

@@ -5,14 +5,17 @@ import { buffer } from 'node:stream/consumers';
 import { type Header, pack } from 'tar-stream';
 import { expect, test } from 'vitest';
 import { testDirectory } from '../../store/test/fixture.ts';
-import { Archive, type BackupRecord, toArchivedBackup } from '../src/archive.ts';
+import { Archive } from '../src/archive.ts';
+import { checkArchive } from '../src/check-archive.ts';
+import { type BackupRecord, toArchivedBackup } from '../src/records.ts';
 import { DirectoryStorage } from '../src/storage/directory.ts';
 import { checkBackupFiles, unpackBackup } from '../src/unpack-backup.ts';
 
 const OWNER = { schema: 1, id: 'id', cluster: 'main', systemId: '7', segmentBytes: 2 ** 24 } as const;
+const [ID, OTHER_ID] = ['20270101T000000.000Z', '20270102T000000.000Z'];
 const BACKUP: BackupRecord = {
   schema: 1,
-  id: 'b1',
+  id: ID,
   sequence: 1,
   serverVersion: '18.7',
   timeline: 1,
@@ -23,7 +26,7 @@ const BACKUP: BackupRecord = {
   bytes: 2,
   storedBytes: 1,
   files: 1,
-  pieces: ['base/b1/base.tar.000000.gz'],
+  pieces: [`base/${ID}/base.tar.000000.gz`],
   tablespaces: [{ oid: '16384', endBytes: 1 }],
 };
 
@@ -34,7 +37,7 @@ async function archiveWith(name: string, record: unknown): Promise<Archive> {
 }
 
 test('a valid record keeps the keys of a newer release, and only its owner can read it', async () => {
-  const archive = await archiveWith('base/b1/backup.json', { ...BACKUP, added: 1 });
+  const archive = await archiveWith(`base/${ID}/backup.json`, { ...BACKUP, added: 1 });
   expect(await archive.listBackups()).toEqual([{ ...BACKUP, added: 1 }]);
   for (const name of ['base', 'archive.json'])
     expect(statSync(join(archive.storage.displayName, name)).mode & 0o077).toBe(0);
@@ -43,27 +46,33 @@ test('a valid record keeps the keys of a newer release, and only its owner can r
 test.each([
   { tablespaces: [{ oid: '../other', endBytes: 1 }] },
   { tablespaces: [{ oid: '1', endBytes: -1 }] },
-  { pieces: ['base/b1/../../other'] },
-  { pieces: ['base/b2/base.tar.000000.gz'] },
+  { pieces: [`base/${ID}/../../other`] },
+  { pieces: [`base/${OTHER_ID}/base.tar.000000.gz`] },
   { basedOn: '..' },
-  { id: 'b2', pieces: [] },
+  { id: OTHER_ID, pieces: [] },
   { timeline: '1' },
   { from: 'two\nlines' },
 ])('a backup with %j is not used', async change => {
-  const archive = await archiveWith('base/b1/backup.json', { ...BACKUP, ...change });
-  expect(await archive.readBackupInventory()).toMatchObject({ records: [], unreadableIds: ['b1'] });
+  const archive = await archiveWith(`base/${ID}/backup.json`, { ...BACKUP, ...change });
+  expect(await archive.listBackups()).toEqual([]);
+  expect((await archive.readInventory()).entries).toMatchObject([{ id: ID, trouble: { state: 'damaged' } }]);
 });
 
 test.each([
   ['archive.json', { ...OWNER, systemId: '../other' }],
   ['archive.json', { ...OWNER, segmentBytes: 0 }],
   ['position.json', { timeline: 'x', lsn: '0/1', sinceLsn: '0/1', history: [], atMs: 1 }],
-  ['set-back/2.json', null],
 ])('%s with %j is damage', async (name, record) => {
   const { storage } = await archiveWith(name, record);
   await expect(Archive.openIfExists(storage).then(archive => archive!.readListing())).rejects.toMatchObject({
     code: 'archive-damaged',
   });
+});
+
+test('a record of a restore that is not valid is a problem, and gives no time', async () => {
+  const archive = await archiveWith('set-back/2.json', null);
+  expect((await archive.readListing()).inPlaceRestores).toEqual([{ timeline: 2, atMs: null }]);
+  expect((await checkArchive(archive)).problems).toContain('set-back/2.json cannot be read');
 });
 
 test('neither a name nor a link leads out of a directory', async () => {

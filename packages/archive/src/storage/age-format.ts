@@ -14,6 +14,8 @@ const LABEL_TYPE = 'understudy';
 export const KEY_HINT_LENGTH = 8;
 /** Each stanza of a header costs a key exchange for each key. */
 export const MAX_KEYS = 32;
+/** A stanza for a post-quantum key has about 1,600 bytes. */
+export const MAX_HEADER_BYTES: number = MAX_KEYS * 2048;
 
 export type AgeTask = { readonly input: Uint8Array } & (
   | { readonly kind: 'encrypt'; readonly recipients: readonly string[]; readonly label: readonly string[] }
@@ -72,6 +74,11 @@ export async function runAgeTask(task: AgeTask): Promise<AgeResult> {
     .then(collect)
     .catch(() => null);
   return { output, label, isUnmatched };
+}
+
+/** Returns the hints in the label of a file that begins with `start`, or none. They are not authenticated. */
+export function peekAtKeyHints(start: Buffer): readonly string[] {
+  return new RegExp(`^-> ${LABEL_TYPE} (.*)$`, 'm').exec(start.toString('latin1'))?.[1]?.split(' ').slice(2) ?? [];
 }
 
 /** Throws if the header is not one that this module writes. */

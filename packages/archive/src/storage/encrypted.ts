@@ -4,7 +4,9 @@
 // that object before each write, so a process without a fitting key writes nothing.
 
 import { randomUUID } from 'node:crypto';
+import { isOwnObjectName } from '@understudy/core/archive';
 import { SerialQueue } from '@understudy/os';
+import { MAX_HEADER_BYTES } from './age-format.ts';
 import { type DecryptedObject, isEncrypted, KeyFile } from './key-file.ts';
 import {
   ArchiveError,
@@ -12,57 +14,54 @@ import {
   isOutageError,
   listNames,
   OWNER_FILE,
+  POSITION_FILE,
+  type RawStorage,
+  renewObject,
   type StoredObject,
+  wrapStorage,
 } from './storage.ts';
 
 /** A machine with an outdated key file may have written records meanwhile. */
 const RECORD_CHECK_INTERVAL_MS = 3_600_000;
 
 /** Everything but WAL and the content of base backups. A record can outlive any retention period. */
-const isRecord = (name: string): boolean => /\.(json|history)$|^periods\//.test(name);
+const isRecord = (name: string): boolean => /\.(json|history)$|^periods\//.test(name) && isOwnObjectName(name);
 
-/** Returns the storage of a process that has no key. Reading an encrypted object throws `archive-key`. */
+/** Returns the storage of a process that has no key. Reading an encrypted object throws as if no key fitted. */
 export function refuseEncryptedObjects(storage: ArchiveStorage): ArchiveStorage {
-  return {
-    displayName: storage.displayName,
-    flushIntervalMs: storage.flushIntervalMs,
-    list: prefix => storage.list(prefix),
-    listChildren: prefix => storage.listChildren(prefix),
+  return wrapStorage(storage, {
     read: async name => {
       const content = await storage.read(name);
       if (content === null || !isEncrypted(content)) return content;
-      throw new ArchiveError('archive-key', `${name} is encrypted, and backups.keyFile is not set`);
+      const code = name === OWNER_FILE ? 'archive-key' : 'archive-key-missing';
+      throw new ArchiveError(code, `${name} is encrypted, and backups.keyFile is not set`);
     },
-    create: (name, content) => storage.create(name, content),
-    replace: (name, content) => storage.replace(name, content),
-    remove: name => storage.remove(name),
-  };
+  });
 }
 
 /**
- * Never writes plain text. Reads and writes throw `archive-key` if the key file cannot be used or does not fit, and
- * reads throw `archive-damaged` for an object that is not what was written to this archive under its name.
+ * Never writes plain text. Reads and writes throw `archive-key` if the key file cannot be used or the archive is plain.
+ * Reads throw `archive-key-missing` for an object that no key opens, and `archive-damaged` for one that is not what was
+ * written to this archive under its name.
  */
 export class EncryptedStorage implements ArchiveStorage {
   readonly displayName: string;
   readonly flushIntervalMs: number;
-  readonly #storage: ArchiveStorage;
+  readonly #storage: RawStorage;
   readonly #keyFile: KeyFile;
-  readonly #readsPlainArchive: boolean;
   /** Keeps `addKeysToRecords` from bringing back a record that this process has just replaced or removed. */
   readonly #recordChanges = new SerialQueue();
-  /** The contents of `archive.json` when it was last read. Null if it was missing, or has not been read. */
-  #archive: { readonly id: string } | 'plain' | null = null;
+  /** The archive's ID in the label of `archive.json`, or else of the position. Null until one of them was read. */
+  #archive: { readonly id: string } | null = null;
   /** Saves the key exchange when `archive.json` is read again, as it is before each write. */
   #lastOwnerRecord: { readonly stored: Buffer; readonly hints: string; readonly object: DecryptedObject } | null = null;
   #recordCheck = { hints: '', validUntilMs: 0 };
 
-  constructor(storage: ArchiveStorage, keyFile: string, readsPlainArchive: boolean) {
+  constructor(storage: RawStorage, keyFile: string) {
     this.displayName = storage.displayName;
     this.flushIntervalMs = storage.flushIntervalMs;
     this.#storage = storage;
     this.#keyFile = new KeyFile(keyFile);
-    this.#readsPlainArchive = readsPlainArchive;
   }
 
   async list(prefix: string): Promise<readonly StoredObject[]> {
@@ -76,10 +75,7 @@ export class EncryptedStorage implements ArchiveStorage {
   async read(name: string): Promise<Buffer | null> {
     if (name === OWNER_FILE) return await this.#readOwnerRecord();
     if (this.#archive === null) await this.#readOwnerRecord();
-    if (this.#archive !== 'plain') return (await this.#readEncrypted(name))?.content ?? null;
-    const content = await this.#storage.read(name);
-    if (content === null || !isEncrypted(content)) return content;
-    throw new ArchiveError('archive-key', `${name} is encrypted but ${OWNER_FILE} is not, so one of them was replaced`);
+    return (await this.#readEncrypted(name))?.content ?? null;
   }
 
   async create(name: string, content: Buffer): Promise<boolean> {
@@ -92,6 +88,19 @@ export class EncryptedStorage implements ArchiveStorage {
 
   async remove(name: string): Promise<void> {
     await this.#change(name, () => this.#storage.remove(name));
+  }
+
+  async renew(name: string): Promise<void> {
+    await this.#change(name, () => renewObject(this.#storage, name));
+  }
+
+  async readKeyHints(): Promise<readonly string[]> {
+    return await this.#keyFile.readHints();
+  }
+
+  async assertKeyFits(name: string): Promise<void> {
+    const start = await this.#storage.readStart(name, MAX_HEADER_BYTES);
+    if (start !== null) await this.#keyFile.assertFits(name, start);
   }
 
   async addKeysToRecords(signal: AbortSignal): Promise<void> {
@@ -121,14 +130,16 @@ export class EncryptedStorage implements ArchiveStorage {
     const hints = (await this.#keyFile.readHints()).join();
     const stored = await this.#storage.read(OWNER_FILE);
     if (stored === null) {
-      this.#archive = null;
+      const position = await this.#storage.read(POSITION_FILE);
+      this.#archive = position && { id: (await this.#keyFile.decrypt(POSITION_FILE, position)).archiveId };
       return null;
     }
-    if (stored.toString('latin1', 0, 1) === '{') {
-      if (!this.#readsPlainArchive) throw plainArchiveError();
-      this.#archive = 'plain';
-      return stored;
-    }
+    // A plain archive needs no key to make, so it may have been put in the place of the encrypted one.
+    if (stored.toString('latin1', 0, 1) === '{')
+      throw new ArchiveError(
+        'archive-key',
+        'the archive is not encrypted, although a key file is set. If you know it to be plain, say so: --from-plain or `restore.plain` for a restore from it, and otherwise `none` as the key file. Encrypted backups need a new place',
+      );
     const last = this.#lastOwnerRecord;
     const isKnown = last?.hints === hints && last.stored.equals(stored);
     const object = isKnown ? last.object : await this.#keyFile.decrypt(OWNER_FILE, stored);
@@ -141,21 +152,14 @@ export class EncryptedStorage implements ArchiveStorage {
     const archive = this.#archive;
     const stored = await this.#storage.read(name);
     const object = stored && (await this.#keyFile.decrypt(name, stored));
-    if (object === null || archive === null || (archive !== 'plain' && archive.id === object.archiveId)) return object;
+    if (object === null || archive === null || archive.id === object.archiveId) return object;
     throw new ArchiveError('archive-damaged', `${name} is from another archive than ${OWNER_FILE}`);
   }
 
   async #encrypt(name: string, content: Buffer): Promise<Buffer> {
     if (this.#archive === null) await this.#readOwnerRecord();
-    if (this.#archive === 'plain') throw plainArchiveError();
     if (this.#archive === null && name !== OWNER_FILE)
       throw new ArchiveError('archive-unreachable', `${this.displayName} has no ${OWNER_FILE}`);
     return await this.#keyFile.encrypt(this.#archive?.id ?? randomUUID(), name, content);
   }
 }
-
-const plainArchiveError = (): ArchiveError =>
-  new ArchiveError(
-    'archive-key',
-    'the archive is not encrypted, and cannot become so: give backups.to a new place, or set backups.keyFile to none',
-  );

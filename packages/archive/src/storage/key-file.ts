@@ -1,9 +1,9 @@
 // Encrypts and decrypts single objects with the keys of an age identity file.
 
 import { readFile, stat } from '@understudy/os/fs';
-import { findRecipient, KEY_HINT_LENGTH, MAX_KEYS } from './age-format.ts';
+import { findRecipient, KEY_HINT_LENGTH, MAX_KEYS, peekAtKeyHints } from './age-format.ts';
 import { runAge } from './age-runner.ts';
-import { ArchiveError } from './storage.ts';
+import { ArchiveError, OWNER_FILE } from './storage.ts';
 
 const MAGIC = Buffer.from('age-encryption.org/');
 const MAX_KEY_FILE_BYTES = 256 * 1024;
@@ -49,8 +49,8 @@ export class KeyFile {
   }
 
   /**
-   * Throws `archive-key` if the object was encrypted for other keys, and `archive-damaged` if it is not encrypted, was
-   * changed or truncated, or was written under another name.
+   * Throws `archive-key-missing` if the object was encrypted for other keys, and `archive-damaged` if it is not
+   * encrypted, was changed or truncated, or was written under another name.
    */
   async decrypt(name: string, stored: Buffer): Promise<DecryptedObject> {
     const keys = await this.#readKeys();
@@ -60,16 +60,27 @@ export class KeyFile {
     const { output, label, isUnmatched } = await runAge({ kind: 'decrypt', input: stored, identities });
     const [archiveId = '', labelledName, ...hints] = label;
     // If no key fits although the label lists one of them, the header is damaged.
-    if (isUnmatched && !keys.some(key => hints.includes(hintOf(key))))
-      throw new ArchiveError(
-        'archive-key',
-        `no key in ${this.path} opens ${name}, which needs the key whose public key ends in ${hints.join(' or ')}`,
-      );
+    if (isUnmatched) this.#assertAnyHintFits(name, keys, hints);
     if (output === null)
       throw new ArchiveError('archive-damaged', `${name} cannot be decrypted, because it was changed or truncated`);
     if (labelledName !== encodeURI(name))
       throw new ArchiveError('archive-damaged', `${name} was replaced with another object, ${labelledName}`);
     return { content: toBuffer(output), archiveId, hasAllKeys: keys.every(key => hints.includes(hintOf(key))) };
+  }
+
+  /** Throws `archive-key-missing` if the object that begins with `start` was encrypted for other keys. */
+  async assertFits(name: string, start: Buffer): Promise<void> {
+    const hints = peekAtKeyHints(start);
+    if (hints.length > 0) this.#assertAnyHintFits(name, await this.#readKeys(), hints);
+  }
+
+  #assertAnyHintFits(name: string, keys: readonly Key[], hints: readonly string[]): void {
+    if (keys.some(key => hints.includes(hintOf(key)))) return;
+    throw new ArchiveError(
+      // Without the archive's first object, none of the others is of use.
+      name === OWNER_FILE ? 'archive-key' : 'archive-key-missing',
+      `no key in ${this.path} opens ${name}, which needs the key whose public key ends in ${hints.join(' or ')}`,
+    );
   }
 
   async #readKeys(): Promise<readonly Key[]> {

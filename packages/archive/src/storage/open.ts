@@ -6,11 +6,6 @@ import { DirectoryStorage } from './directory.ts';
 import { EncryptedStorage, refuseEncryptedObjects } from './encrypted.ts';
 import { ArchiveError, type ArchiveStorage, OWNER_FILE, type StorageOptions } from './storage.ts';
 
-export interface OpenOptions extends StorageOptions {
-  /** Lets a process that has a key read an archive that is not encrypted. It still cannot write to that archive. */
-  readonly readsPlainArchive?: boolean;
-}
-
 /**
  * Opens the storage at a directory path or at `s3://bucket/prefix`. `keyFile` is the path of an age identity file, or
  * null for an archive that is not encrypted. Throws `archive-unreachable` if the address is invalid.
@@ -18,7 +13,7 @@ export interface OpenOptions extends StorageOptions {
 export async function openArchiveStorage(
   address: string,
   keyFile: string | null,
-  { readsPlainArchive = false, ...options }: OpenOptions = {},
+  options: StorageOptions = {},
 ): Promise<ArchiveStorage> {
   const parsed = parseArchiveAddress(address);
   if (parsed.kind === 'invalid')
@@ -28,18 +23,18 @@ export async function openArchiveStorage(
     parsed.kind === 's3'
       ? new (await import('./s3.ts')).S3Storage(parsed, options)
       : new DirectoryStorage(address, options);
-  return keyFile === null ? refuseEncryptedObjects(storage) : new EncryptedStorage(storage, keyFile, readsPlainArchive);
+  return keyFile === null ? refuseEncryptedObjects(storage) : new EncryptedStorage(storage, keyFile);
 }
 
 /**
- * Checks that the key file fits the archive, if one exists yet, and writes and removes an object of random bytes.
- * Returns the storage's name for messages. Throws `ArchiveError`.
+ * Checks that the key file fits the archive, if one exists yet, and writes an object of random bytes, which it removes
+ * if `mayDelete`. Returns the storage's name for messages. Throws `ArchiveError`.
  */
-export async function probeArchiveStorage(address: string, keyFile: string | null): Promise<string> {
+export async function probeArchiveStorage(address: string, keyFile: string | null, mayDelete = true): Promise<string> {
   await (await openArchiveStorage(address, keyFile)).read(OWNER_FILE);
   const storage = await openArchiveStorage(address, null);
   const name = `check/${randomBytes(8).toString('hex')}`;
   await storage.create(name, randomBytes(1024));
-  await storage.remove(name);
+  if (mayDelete) await storage.remove(name);
   return storage.displayName;
 }

@@ -1,5 +1,7 @@
 // The object store interface on which an archive is built, and the archive's errors.
 
+import type { ObjectFault } from '@understudy/core/archive';
+
 /**
  * A store of named objects. An object holds up to a few tens of megabytes, and most objects are written only once. The
  * methods wait as long as data moves, and throw `ArchiveError` after a stall or another failure.
@@ -33,6 +35,12 @@ export interface ArchiveStorage {
    * its WAL and base backups have expired. Only the archive's writer may call this. Absent without encryption.
    */
   addKeysToRecords?(signal: AbortSignal): Promise<void>;
+  /** Returns the ends of the public keys in the key file. Absent without encryption. */
+  readKeyHints?(): Promise<readonly string[]>;
+  /** Reads only an object's header, and throws `archive-key-missing` or `archive-cold`. Absent without encryption. */
+  assertKeyFits?(name: string): Promise<void>;
+  /** See `renewObject`. Absent without encryption. */
+  renew?(name: string): Promise<void>;
 }
 
 /** A directory or a bucket, without encryption. */
@@ -49,6 +57,8 @@ export interface StoredObject {
 
 /** The first object of an archive. */
 export const OWNER_FILE = 'archive.json';
+/** The object that is written most often, and that therefore outlives the others under a lifecycle rule. */
+export const POSITION_FILE = 'position.json';
 
 export interface StorageOptions {
   /** How long a call may go without progress. The default depends on the kind of storage. */
@@ -59,6 +69,49 @@ export interface StorageOptions {
 
 export async function listNames(storage: ArchiveStorage, prefix: string): Promise<readonly string[]> {
   return (await storage.list(prefix)).map(({ name }) => name);
+}
+
+/** Runs the removals in turn. Throws the first `archive-denied` at the end, and any other error at once. */
+export async function removeDespiteRefusals(removals: Iterable<() => Promise<void>>): Promise<void> {
+  let refusal: ArchiveError | undefined;
+  for (const remove of removals)
+    await remove().catch((error: unknown) => {
+      if (!isRefusal(error)) throw error;
+      refusal ??= error;
+    });
+  if (refusal) throw refusal;
+}
+
+export const isRefusal = (error: unknown): error is ArchiveError =>
+  error instanceof ArchiveError && error.code === 'archive-denied';
+
+/** Writes an object again as it is stored, if it exists, so that the storage's lifecycle rules count it as new. */
+export async function renewObject(storage: ArchiveStorage, name: string): Promise<void> {
+  if (storage.renew) return await storage.renew(name);
+  const content = await storage.read(name);
+  if (content !== null) await storage.replace(name, content);
+}
+
+/** Returns a storage that passes each call to `storage`, with `prefix` before each name, unless it is overridden. */
+export function wrapStorage(storage: ArchiveStorage, overrides: Partial<ArchiveStorage>, prefix = ''): ArchiveStorage {
+  return {
+    displayName: storage.displayName,
+    flushIntervalMs: storage.flushIntervalMs,
+    list: async start =>
+      (await storage.list(prefix + start)).map(({ name, isCold }) => ({ name: name.slice(prefix.length), isCold })),
+    listChildren: start => storage.listChildren(prefix + start),
+    read: name => storage.read(prefix + name),
+    create: (name, content) => storage.create(prefix + name, content),
+    replace: (name, content) => storage.replace(prefix + name, content),
+    remove: name => storage.remove(prefix + name),
+    ...(storage.addKeysToRecords && {
+      addKeysToRecords: signal => storage.addKeysToRecords!(signal),
+      readKeyHints: () => storage.readKeyHints!(),
+      assertKeyFits: name => storage.assertKeyFits!(prefix + name),
+      renew: name => storage.renew!(prefix + name),
+    }),
+    ...overrides,
+  };
 }
 
 /** Yields `content` in slices, so that the progress of a write can be seen. */
@@ -108,9 +161,27 @@ export function isDamageError(error: unknown): error is ArchiveError {
   return error instanceof ArchiveError && (error.code === 'archive-damaged' || error.code === 'archive-missing');
 }
 
+const FAULT_STATES: Partial<Record<ArchiveErrorCode, ObjectFault['state']>> = {
+  'archive-damaged': 'damaged',
+  'archive-missing': 'damaged',
+  'archive-cold': 'cold',
+  'archive-key-missing': 'key-missing',
+};
+
+/** Returns true if the error concerns one object only: it is missing, damaged or cold, or needs another key. */
+export function isObjectError(error: unknown): error is ArchiveError {
+  return error instanceof ArchiveError && error.code in FAULT_STATES;
+}
+
+/** Converts such an error, and throws any other. */
+export function toObjectFault(error: unknown): ObjectFault {
+  if (!isObjectError(error)) throw error;
+  return { state: FAULT_STATES[error.code]!, why: error.message };
+}
+
 /** A rejection handler that turns such an error into null, and throws any other. */
-export function nullIfDamaged(error: unknown): null {
-  if (isDamageError(error)) return null;
+export function nullIfUnreadable(error: unknown): null {
+  if (isObjectError(error)) return null;
   throw error;
 }
 

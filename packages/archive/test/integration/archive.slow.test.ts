@@ -191,6 +191,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
       credentials: CREDENTIALS,
       tls: null,
       backupIntervalMs: dayMs,
+      cleansUp: true,
       retentionMs: dayMs,
       verifyIntervalMs: dayMs,
       verifyOptions: prover,
@@ -506,7 +507,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
   });
 
   test('recovers from full storage by deleting objects that are no longer needed', async () => {
-    const half = 'base/20200101T000000Z/base.tar.000000.gz';
+    const half = 'base/20200101T000000.000Z/base.tar.000000.gz';
     await storage.create(half, Buffer.from('of a backup that was never finished'));
     storage.filledBy = half;
     await waitUntilArchived(Date.now());

@@ -25,6 +25,7 @@ export function buildArchiverOptions(directory: string, storage: ArchiveStorage)
     tls: null,
     backupIntervalMs: DAY_MS,
     retentionMs: DAY_MS,
+    cleansUp: true,
     verifyIntervalMs: Number.POSITIVE_INFINITY,
     verifyOptions: {
       directory: join(directory, 'proof'),

@@ -12,11 +12,12 @@ import {
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
-import { Archive, type BackupRecord } from '../../src/archive.ts';
+import { Archive } from '../../src/archive.ts';
 import { BackupScheduler } from '../../src/backup-scheduler.ts';
 import { takeBackupToArchive } from '../../src/base-backup.ts';
 import { checkArchive } from '../../src/check-archive.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../src/compression.ts';
+import type { BackupRecord } from '../../src/records.ts';
 import { DirectoryStorage } from '../../src/storage/directory.ts';
 import { openArchiveStorage } from '../../src/storage/open.ts';
 import { type ArchiveStorage, listNames, OWNER_FILE } from '../../src/storage/storage.ts';
@@ -35,7 +36,7 @@ const DAMAGE = {
 };
 
 /**
- * Defines the tests on an archive with a failover, two full backups and an incremental one.
+ * Defines the tests on an archive with a failover and three backups.
  *
  * @param addressOf Returns the address of an empty storage of this name.
  * @param key Encrypts the archives, which must then be directories.
@@ -91,7 +92,7 @@ export function testDamagedArchives(
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
     keyFile = key === undefined ? null : writeKeyFile(sandbox.directory, 'key', key);
-    primary = await sandbox.member('n1', 30, { operatorSettings: { summarize_wal: 'on', wal_keep_size: '1GB' } });
+    primary = await sandbox.member('n1', 30, { operatorSettings: { wal_keep_size: '1GB' } });
     const { server } = primary;
     await startPrimary(primary);
     await server.ensureSlot(ARCHIVE_SLOT, 60_000);
@@ -109,16 +110,15 @@ export function testDamagedArchives(
     objects['old WAL'] = await insertInNewSegment();
     const archive = (await Archive.openIfExists(original))!;
     const [source, { signal }] = [{ id: 'n1', endpoint: server.endpoint }, new AbortController()];
-    const full = await takeBackupToArchive(archive, source, signal);
-    const incremental = await takeBackupToArchive(archive, source, signal, full.id);
-    expect(incremental.basedOn).toBe(full.id);
+    const second = await takeBackupToArchive(archive, source, signal);
+    const last = await takeBackupToArchive(archive, source, signal);
     beforeRecentWalMs = Date.now() + 1;
     await archiver.catchUp();
     objects['recent WAL'] = await insertInNewSegment();
     objects['current WAL'] = await insertInNewSegment();
     await archiver.catchUp().finally(() => archiver.stop());
     backups = await archive.listBackups();
-    for (const [kind, { id }] of Object.entries({ full, incremental }))
+    for (const [kind, { id }] of Object.entries({ second, last }))
       for (const file of ['base.tar.000000', 'backup_manifest', 'backup.json'])
         objects[`${kind} ${file}`] = `${id}/${file}`;
   });
@@ -126,33 +126,37 @@ export function testDamagedArchives(
 
   test.each(
     select([
-      ['truncated', 'full base.tar.000000', 0],
-      ['missing', 'full backup.json', 0],
-      ['corrupt', 'full backup_manifest', 0],
-      ['missing', 'incremental base.tar.000000', 1],
-      ['missing', 'incremental backup_manifest', 1],
-      ['truncated', 'incremental backup.json', 1],
+      ['truncated', 'last base.tar.000000', 1],
+      ['missing', 'last backup.json', 1],
+      ['corrupt', 'last backup_manifest', 1],
+      ['missing', 'last base.tar.000000', 1],
+      ['missing', 'last backup_manifest', 1],
+      ['truncated', 'last backup.json', 1],
+      ['truncated', 'second base.tar.000000', 2],
       ['corrupt', 'old WAL', 2],
     ] as const),
   )('G12: a restore has every row despite a %s %s', async (damage, object, used) => {
     expect(await restore(await copyWithDamage(object, damage))).toMatchObject({ rows: 6, backupId: backups[used]!.id });
   });
 
-  test('G12: retention removes an expired backup and its WAL, and keeps what the newest backup needs', async () => {
+  test('G12: retention removes expired backups and their WAL, and keeps what the newest backup needs', async () => {
     const storage = await copyWithDamage('history', 'none');
     const archive = (await Archive.openIfExists(storage))!;
     const walBefore = await archive.listWal(null);
     const events: string[] = [];
     await new BackupScheduler({
       retentionMs: 0,
+      cleansUp: true,
       backupIntervalMs: 3_600_000,
       verifyIntervalMs: Number.POSITIVE_INFINITY,
       verify: async () => undefined,
       endpointOf: () => primary.server.endpoint,
       emit: (kind, _member, message) => events.push(`${kind}: ${message}`),
     }).freeSpace(archive);
-    expect(events).toEqual([expect.stringMatching(`^backup-deleted: .*${backups[0]!.id}.*backups.keep`)]);
-    expect(await archive.listBackups()).toEqual(backups.slice(1));
+    expect(events).toEqual(
+      [1, 0].map(i => expect.stringMatching(`^backup-deleted: .*${backups[i]!.id}.*backups.keep`)),
+    );
+    expect(await archive.listBackups()).toEqual(backups.slice(2));
     expect((await archive.listWal(null)).length).toBeLessThan(walBefore.length);
     expect(await restore(storage)).toMatchObject({ rows: 6, backupId: backups[2]!.id, backupFailures: [] });
   });
@@ -163,8 +167,8 @@ export function testDamagedArchives(
     ['missing', 'recent WAL', 3],
     ['missing', 'old WAL', 1],
     ['truncated', 'recent WAL', 3],
-    ['missing', 'full base.tar.000000', 0],
-    ['truncated', 'incremental backup.json', 0],
+    ['missing', 'second base.tar.000000', 0],
+    ['truncated', 'last backup.json', 0],
   ] as const)('G12: a %s %s raises an alarm until a new backup, and sets the range', async (damage, object, oldest) => {
     const storage = await copyWithDamage(object, damage);
     const archive = (await Archive.openIfExists(storage))!;
@@ -195,7 +199,7 @@ export function testDamagedArchives(
   });
 
   test('a chosen backup is not replaced by another', async () => {
-    const storage = await copyWithDamage('full base.tar.000000', 'corrupt');
+    const storage = await copyWithDamage('second base.tar.000000', 'corrupt');
     await expect(restore(storage, undefined, backups[1]!.id)).rejects.toThrow(`${backups[1]!.id} cannot be used`);
   });
 

@@ -1,12 +1,6 @@
-// Names base backups, and decides when the archive needs a new one and whether that one is full or incremental.
+// Names base backups, and decides when the archive needs a new one.
 
-import {
-  getPeriodNumber,
-  hasScheduledTimePassed,
-  type PeriodCounts,
-  RETENTION_PERIODS,
-  type TimeOfDay,
-} from '../cluster/index.ts';
+import { hasScheduledTimePassed, type TimeOfDay } from '../cluster/index.ts';
 import { isPeriodicWorkDue, wasClockSetBack } from './clock.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
@@ -22,8 +16,8 @@ export function isBackupUsable({ timeline, startLsn, endLsn }: ArchivedBackup, p
 }
 
 /**
- * Returns true unless the last usable one of `backups`, in the order taken, ended within the last `intervalMs`. With a
- * time of day, it must instead have ended after the last scheduled time.
+ * Returns true unless the last usable full one of `backups`, in the order taken, ended within the last `intervalMs`.
+ * With a time of day, it must instead have ended after the last scheduled time.
  */
 export function isBackupDue(
   backups: readonly ArchivedBackup[],
@@ -32,7 +26,9 @@ export function isBackupDue(
   nowMs: number,
   time?: TimeOfDay,
 ): boolean {
-  const lastMs = backups.findLast(backup => isBackupUsable(backup, position))?.endedAtMs;
+  const lastMs = backups.findLast(
+    backup => backup.basedOn === undefined && isBackupUsable(backup, position),
+  )?.endedAtMs;
   if (lastMs === undefined) return true;
   if (time === undefined) return isPeriodicWorkDue(lastMs, intervalMs, nowMs);
   return wasClockSetBack(lastMs, nowMs) || hasScheduledTimePassed(time, intervalMs, lastMs, nowMs);
@@ -47,59 +43,19 @@ export interface BackupFailures {
 /**
  * Returns a clause that says why the archive's current position may not be restorable, or null if no reason is known. A
  * new archive has no problem while it waits for its first backup.
+ *
+ * @param usable Those of `backups` that lead to the position.
  */
 export function findRestoreProblem(
   backups: readonly ArchivedBackup[],
-  position: ArchivedPosition,
+  usable: readonly ArchivedBackup[],
   failures: BackupFailures,
 ): string | null {
-  if (backups.some(backup => isBackupUsable(backup, position)))
+  if (usable.length > 0)
     return failures.testRestore === null ? null : `the last test restore failed: ${failures.testRestore}`;
   if (failures.backup !== null) return `there is no usable base backup, and the last one failed: ${failures.backup}`;
-  return backups.length === 0 ? null : 'the archived WAL does not connect any base backup with the present';
-}
-
-/**
- * Maximum age of the full backup on which a new incremental backup is based. This limit is shorter than the ten days
- * for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time).
- */
-const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
-
-/**
- * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup
- * should be full.
- *
- * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due in
- * these cases:
- *
- * 1. The latest full backup is unusable.
- * 2. One of its incremental backups is more than half as large as the full backup.
- * 3. The latest full backup is older than a week, or than `retentionMs`. Its age is limited because a base cannot be
- *    deleted while it is in use, and neither can any later backup or WAL.
- * 4. A week, month or year has begun whose first full backup is to be kept.
- *
- * @param backups All backups, oldest first.
- */
-export function chooseBaseForIncrementalBackup(
-  backups: readonly (ArchivedBackup & { readonly bytes: number })[],
-  position: ArchivedPosition,
-  { retentionMs, periodCounts }: { readonly retentionMs: number; readonly periodCounts?: PeriodCounts },
-  nowMs: number,
-): string | null {
-  const fullBackup = backups.findLast(({ basedOn }) => basedOn === undefined);
-  if (
-    !fullBackup ||
-    !isBackupUsable(fullBackup, position) ||
-    isPeriodicWorkDue(fullBackup.endedAtMs, Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS), nowMs) ||
-    RETENTION_PERIODS.some(
-      period =>
-        periodCounts?.[period] && getPeriodNumber(period, fullBackup.endedAtMs) !== getPeriodNumber(period, nowMs),
-    )
-  )
-    return null;
-  return backups.some(({ basedOn, bytes }) => basedOn === fullBackup.id && bytes > fullBackup.bytes / 2)
-    ? null
-    : fullBackup.id;
+  if (backups.length === 0) return null;
+  return backups.at(-1)!.trouble?.why ?? 'the archived WAL does not connect any base backup with the present';
 }
 
 const MANUAL_SUFFIX = '-manual';

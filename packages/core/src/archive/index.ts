@@ -2,8 +2,8 @@
 // retention. The server package performs the I/O.
 
 export { describeStuckArchiver, type TrackedArchiverBacklog, trackArchiverBacklog } from './archive-command.ts';
+export * from './assessment.ts';
 export {
-  chooseBaseForIncrementalBackup,
   findRestoreProblem,
   formatBackupId,
   formatManualBackupId,
@@ -13,7 +13,10 @@ export {
 } from './backup-schedule.ts';
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export * from './configuration.ts';
+export * from './deletion.ts';
 export { findArchiveGaps } from './gaps.ts';
+export { findIntactWalStart } from './intact-wal.ts';
+export * from './inventory.ts';
 export * from './object-names.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export * from './position.ts';
@@ -21,17 +24,20 @@ export type * from './recovery-plan.ts';
 export {
   collectOwnSegments,
   collectSegments,
+  describeIncrementalRisk,
   findWalEnd,
+  INCREMENTAL_DEFECT,
   listSourcesThatReach,
+  orderSourcesByTrust,
   planRecovery,
 } from './recovery-plan.ts';
 export {
   formatRecoveryTarget,
   formatRecoveryTargetTime,
+  getBackupStartMs,
   parseRecoveryTarget,
   type RecoveryTarget,
 } from './recovery-target.ts';
-export { assessBackups, type BackupAssessment, findIntactWalStart } from './restorability.ts';
 export { findExpiredObjects, listRetentions, type Retention, type RetentionPolicy } from './retention.ts';
 export {
   type ArchivedHistory,
@@ -39,7 +45,7 @@ export {
   findLastCommonWalRange,
   findWriterConflict,
 } from './same-history.ts';
-export type { ArchiveStatus } from './status.ts';
+export type { ArchiveStatus, ArchiveSummary } from './status.ts';
 export { type ClockStep, StopRecordFinder, type TargetPassage } from './stop-record.ts';
 export {
   parseWalObjectName,

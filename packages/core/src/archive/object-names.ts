@@ -1,7 +1,7 @@
 // The names that Understudy gives to an archive's objects. The storage may be shared with other tools, so an object of
 // any other name is never read, changed or deleted.
 
-import { toHex8 } from '../wal/index.ts';
+import { timelineHistoryFileName, toHex8 } from '../wal/index.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
 const BACKUP_ID = String.raw`\d{8}T\d{6}\.\d{3}Z(?:-manual)?`;
@@ -38,6 +38,11 @@ export const backupRecordName = (id: string): string => `base/${id}/backup.json`
 
 /** This object records that the WAL after the backup was deleted on purpose. */
 export const standaloneMarkName = (id: string): string => `base/${id}/standalone.json`;
+
+export const historyObjectName = (timeline: number): string => `history/${timelineHistoryFileName(timeline)}`;
+
+/** This object records the time of the in-place restore that began the timeline. */
+export const restoreRecordName = (timeline: number): string => `set-back/${timeline}.json`;
 
 export const isManifestName = (name: string): boolean => name.includes('/backup_manifest.');
 

@@ -7,6 +7,7 @@
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
 import { walSegmentStart } from '../wal/index.ts';
+import type { ArchiveSummary } from './status.ts';
 
 /** The position up to which the archive is complete. */
 export interface ArchivedPosition extends WalPosition {
@@ -18,6 +19,8 @@ export interface ArchivedPosition extends WalPosition {
   readonly configuration?: number;
   /** Absent if the cluster runs on several machines. */
   readonly writer?: ArchiveWriter;
+  /** Absent until the writer has listed the archive. */
+  readonly summary?: ArchiveSummary;
 }
 
 /** The directory of a single-machine cluster, as the writer of an archive. See same-history.ts. */

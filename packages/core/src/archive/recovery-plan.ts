@@ -33,6 +33,16 @@ export interface ArchivedBackup {
   readonly basedOn?: string;
   /** The IDs of the backups that were known to be damaged, or followed by a gap, when this one began. */
   readonly replaces?: readonly string[];
+  /** Absent if the backup is usable. */
+  readonly trouble?: BackupTrouble;
+}
+
+export type BackupState = 'usable' | 'unfinished' | 'damaged' | 'cold' | 'key-missing';
+
+/** Why a base backup cannot be restored now. `why` is a clause without a final period. */
+export interface BackupTrouble {
+  readonly state: Exclude<BackupState, 'usable'>;
+  readonly why: string;
 }
 
 /**
@@ -41,7 +51,8 @@ export interface ArchivedBackup {
  */
 export interface InPlaceRestoreRecord {
   readonly timeline: number;
-  readonly atMs: number;
+  /** Null if the record cannot be read. */
+  readonly atMs: number | null;
 }
 
 /** An index of everything in the archive, without the contents. */
@@ -105,6 +116,8 @@ export type RecoveryPlanError =
   | { readonly kind: 'empty' }
   | { readonly kind: 'backup-unsuitable'; readonly id: string; readonly suitableIds: readonly string[] }
   | { readonly kind: 'backup-missing'; readonly id: string; readonly lacksWal: boolean }
+  /** The target may lie before or after this in-place restore, whose time is not known. */
+  | { readonly kind: 'restore-untimed'; readonly timeline: number }
   | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn; readonly hasOlderBackups?: true }
   | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
 
@@ -127,7 +140,13 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
   if (target.kind === 'time' && target.atMs > position.atMs)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
-  const timeline = chooseTargetTimeline(listing, target);
+  const laterRestores = listLaterRestores(listing, target);
+  const firstExcludedTimeline = Math.min(...laterRestores.map(restore => restore.timeline));
+  const timelines = listTimelines(listing);
+  if (laterRestores.some(each => each.timeline === firstExcludedTimeline && each.atMs === null))
+    if (timelines.some(each => each >= firstExcludedTimeline))
+      return { ok: false, error: { kind: 'restore-untimed', timeline: firstExcludedTimeline } };
+  const timeline = Math.max(...timelines.filter(each => each < firstExcludedTimeline));
   const sources = backups
     .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
     .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
@@ -156,7 +175,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
   if (target.kind === 'lsn' && target.lsn > walEndLsn)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: walEndLsn } };
   const histories = new Map([...listing.histories].filter(([id]) => id <= timeline));
-  const newestTimeline = Math.max(...listTimelines(listing));
+  const newestTimeline = Math.max(...timelines);
   return {
     ok: true,
     plan: { ...chosen, sources, isBackupFixed, endAtMs: position.atMs, timeline, newestTimeline, histories },
@@ -180,7 +199,9 @@ function planRecoveryOfBackup(listing: ArchiveListing, id: string): RecoveryPlan
 /** Returns the segments that make a backup consistent, or null if the archive lacks one. */
 export function collectOwnSegments(listing: WalListing, backup: ArchivedBackup): readonly RecoverySegment[] | null {
   const { segmentBytes } = listing;
-  const wal = listing.wal.filter(({ startLsn }) => walSegmentStart(startLsn, segmentBytes) < backup.endLsn);
+  const fromLsn = walSegmentStart(backup.startLsn, segmentBytes);
+  const toLsn = walSegmentStart(backup.endLsn - 1n, segmentBytes) + BigInt(segmentBytes);
+  const wal = listing.wal.filter(({ startLsn }) => startLsn >= fromLsn && startLsn < toLsn);
   const { segments } = collectSegments({ ...listing, wal }, backup, backup.timeline);
   return segments.length > 0 && findWalEnd({ segments }) >= backup.endLsn ? segments : null;
 }
@@ -197,6 +218,22 @@ export function listSourcesThatReach(plan: RecoveryPlan, stopLsn: Lsn | null): r
   );
 }
 
+/**
+ * Returns the sources in the order in which a restore tries them: usable full backups, then incremental ones, which
+ * PostgreSQL may have written wrongly, and last those with a trouble, which may have been remedied meanwhile.
+ */
+export function orderSourcesByTrust(sources: readonly RecoverySource[]): readonly RecoverySource[] {
+  const rank = ({ backup }: RecoverySource): number => (backup.trouble ? 2 : backup.basedOn ? 1 : 0);
+  return sources.toSorted((a, b) => rank(a) - rank(b));
+}
+
+/** Says why no incremental backup is taken. PostgreSQL's commit 1fc804cc028 fixes one such defect, after 18.7. */
+export const INCREMENTAL_DEFECT =
+  'in every release of PostgreSQL so far, an incremental backup can bring deleted rows back';
+
+export const describeIncrementalRisk = (id: string): string =>
+  `the base backup ${id} is incremental, and ${INCREMENTAL_DEFECT}`;
+
 function endsAtOrBeforeTarget(backup: ArchivedBackup, target: Exclude<RecoveryTarget, { kind: 'backup' }>): boolean {
   switch (target.kind) {
     case 'newest':
@@ -211,22 +248,20 @@ function endsAtOrBeforeTarget(backup: ArchivedBackup, target: Exclude<RecoveryTa
 }
 
 /**
- * Returns the timeline that leads to the target. This is normally the newest timeline: after a failover, the new
- * timeline has every acknowledged commit, and commits that exist only on the old timeline were never acknowledged. An
- * in-place restore does abandon acknowledged commits. For a target time before such a restore, the result is therefore
- * the newest timeline that preceded the restore.
+ * Returns the in-place restores that may have come after the target. The newest timeline normally leads to the target:
+ * after a failover, the new timeline has every acknowledged commit, and commits that exist only on the old timeline
+ * were never acknowledged. An in-place restore does abandon acknowledged commits, so a target before it lies on the
+ * newest timeline that preceded the restore.
  */
-function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
-  const targetMs = target.kind === 'time' ? target.atMs : Number.POSITIVE_INFINITY;
+function listLaterRestores(listing: ArchiveListing, target: RecoveryTarget): readonly InPlaceRestoreRecord[] {
+  if (target.kind !== 'time') return [];
   // A restore that precedes this backup precedes the target, even if a wrong clock gave it a later time.
   const lastBackup = listing.backups
     .toSorted((a, b) => a.endedAtMs - b.endedAtMs)
-    .findLast(({ endedAtMs }) => endedAtMs <= targetMs);
-  const laterRestoreTimelines = listing.inPlaceRestores
-    .filter(({ atMs, timeline }) => atMs > targetMs && timeline > (lastBackup?.timeline ?? 0))
-    .map(({ timeline }) => timeline);
-  const firstExcludedTimeline = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
-  return Math.max(...listTimelines(listing).filter(timeline => timeline < firstExcludedTimeline));
+    .findLast(({ endedAtMs }) => endedAtMs <= target.atMs);
+  return listing.inPlaceRestores.filter(
+    ({ atMs, timeline }) => (atMs === null || atMs > target.atMs) && timeline > (lastBackup?.timeline ?? 0),
+  );
 }
 
 /** Returns the timelines of which the archive has WAL or a history file. */
@@ -259,7 +294,7 @@ export function collectSegments(
   const { segmentBytes, wal, position } = listing;
   const timelinePath = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
   const bySegment = groupBySegment(wal, segmentBytes);
-  const archivedTimelines = new Set([...wal.map(object => object.timeline), position?.timeline]);
+  const archivedTimelines = new Set([...wal.map(object => object.timeline), backup.timeline, position?.timeline]);
   const segments: RecoverySegment[] = [];
   for (let startLsn = walSegmentStart(backup.startLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
     const source = timelinePath.findLast(

@@ -53,10 +53,8 @@ export function parseRecoveryTarget(
     );
   if (/^[0-9a-f]{1,8}\/[0-9a-f]{1,8}$/i.test(trimmed))
     return { ok: true, target: { kind: 'lsn', lsn: parseLsn(trimmed) } };
-  if (BACKUP_ID_PATTERN.test(trimmed)) {
-    const atMs = Date.parse(trimmed.replace(BACKUP_ID_PATTERN, '$1-$2-$3:$4:$5'));
-    return { ok: true, target: { kind: 'backup', id: trimmed, atMs } };
-  }
+  if (BACKUP_ID_PATTERN.test(trimmed))
+    return { ok: true, target: { kind: 'backup', id: trimmed, atMs: getBackupStartMs(trimmed) } };
   const match = TIMESTAMP_PATTERN.exec(trimmed);
   if (!match)
     return parseFailure(
@@ -64,6 +62,9 @@ export function parseRecoveryTarget(
     );
   return parseTimestamp(match, getUtcOffset);
 }
+
+/** Returns the time in a backup's ID, in Unix milliseconds. */
+export const getBackupStartMs = (id: string): number => Date.parse(id.replace(BACKUP_ID_PATTERN, '$1-$2-$3:$4:$5'));
 
 function parseTimestamp(match: RegExpExecArray, getUtcOffset: UtcOffsetLookup): RecoveryTargetParseResult {
   const parts = match.slice(1, 7).map(part => Number(part ?? 0));

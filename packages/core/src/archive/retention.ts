@@ -14,7 +14,6 @@ import {
   collectOwnSegments,
   isBackupOnTimelineHistory,
 } from './recovery-plan.ts';
-import { listIntactBackups } from './restorability.ts';
 import { type WalArchiveObject } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
@@ -33,7 +32,7 @@ export interface RetentionPolicy {
   readonly periodCounts?: PeriodCounts;
 }
 
-type RetentionListing = Omit<ArchiveListing, 'inPlaceRestores'> & { readonly damagedIds?: readonly string[] };
+type RetentionListing = Omit<ArchiveListing, 'inPlaceRestores'>;
 
 /** A backup may follow the previous one this much later than two intervals, without suggesting a clock jump. */
 const SCHEDULING_DELAY_MS = 120_000;
@@ -41,7 +40,7 @@ const SCHEDULING_DELAY_MS = 120_000;
 /**
  * Returns the objects that are not needed to restore any point in the last `retentionMs` (the retention window).
  *
- * Recovery to the start of the window needs the newest intact backup from before the window, so that one is retained
+ * Recovery to the start of the window needs the newest usable backup from before the window, so that one is retained
  * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
  * are older than all of these expire.
  *
@@ -57,7 +56,7 @@ export function findExpiredObjects(
   nowMs: number,
 ): ExpiredArchiveObjects {
   const { backups, standaloneBackups = [] } = listing;
-  const retainedBackups = listBackupsInWindow(listing, policy, nowMs);
+  const retainedBackups = listBackupsInWindow(listing, policy, nowMs).backups;
   if (retainedBackups.length === 0) return { backups: [], wal: [], newStandaloneBackups: [] };
   const older = [...standaloneBackups, ...backups.slice(0, -retainedBackups.length)];
   const longRetained = new Set(listLongRetentions(listing, policy, nowMs).map(({ backup }) => backup));
@@ -109,27 +108,30 @@ export function listRetentions(
   policy: RetentionPolicy,
   nowMs: number,
 ): readonly Retention[] {
-  const inWindow = listBackupsInWindow(listing, policy, nowMs).map((backup, i, all) => {
+  const inWindow = listBackupsInWindow(listing, policy, nowMs).backups.map((backup, i, all) => {
     const nextFull = all.slice(i + 1).find(({ basedOn }) => basedOn === undefined);
     return { backup, reason: 'window', untilMs: (nextFull?.endedAtMs ?? nowMs) + policy.retentionMs } as const;
   });
   return [...inWindow, ...listLongRetentions(listing, policy, nowMs)];
 }
 
-/** Returns the newest backups, which the window needs. */
-function listBackupsInWindow(
-  { backups, damagedIds = [] }: RetentionListing,
+/** Returns the newest backups, which the window needs. `isFull` is true if the first one precedes the window. */
+export function listBackupsInWindow(
+  { backups }: RetentionListing,
   { retentionMs, backupIntervalMs }: RetentionPolicy,
   nowMs: number,
-): readonly ArchivedBackup[] {
-  const intact = listIntactBackups(backups, damagedIds);
+): { readonly backups: readonly ArchivedBackup[]; readonly isFull: boolean } {
   const agesMs = computeCredibleAges(backups, backupIntervalMs, nowMs);
-  const oldestNeededIndex = Math.max(
-    0,
-    backups.findLastIndex((backup, i) => agesMs[i]! >= retentionMs && intact.includes(backup)),
-  );
+  const findLast = (state?: 'cold'): number =>
+    backups.findLastIndex(({ trouble }, i) => agesMs[i]! >= retentionMs && trouble?.state === state);
+  // If the storage moves every backup to a cold class before it leaves the window, backups must still expire.
+  const lastBeforeWindow = findLast() >= 0 ? findLast() : findLast('cold');
+  const oldestNeededIndex = Math.max(0, lastBeforeWindow);
   const neededFullBackupIds = new Set(backups.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
-  return backups.slice(backups.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id)));
+  return {
+    backups: backups.slice(backups.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id))),
+    isFull: lastBeforeWindow >= 0,
+  };
 }
 
 /**
@@ -138,12 +140,14 @@ function listBackupsInWindow(
  * less than the window costs a backup.
  */
 function listLongRetentions(listing: RetentionListing, policy: RetentionPolicy, nowMs: number): readonly Retention[] {
-  const { backups, standaloneBackups = [], damagedIds = [] } = listing;
-  const inWindow = new Set(listBackupsInWindow(listing, policy, nowMs));
+  const { backups, standaloneBackups = [] } = listing;
+  const inWindow = new Set(listBackupsInWindow(listing, policy, nowMs).backups);
   // A standalone backup that seems damaged cannot be taken again, and its objects may come back.
   const isEligible = (backup: ArchivedBackup): boolean =>
     standaloneBackups.includes(backup) ||
-    (backup.basedOn === undefined && !damagedIds.includes(backup.id) && collectOwnSegments(listing, backup) !== null);
+    (backup.basedOn === undefined &&
+      backup.trouble?.state !== 'damaged' &&
+      collectOwnSegments(listing, backup) !== null);
   return RETENTION_PERIODS.flatMap(reason => {
     const count = policy.periodCounts?.[reason] ?? 0;
     if (count === 0) return [];

@@ -2,6 +2,21 @@
 
 import { type CopyProgress } from '../cluster/index.ts';
 
+export interface UnusableBackupCounts {
+  readonly damaged: number;
+  readonly cold: number;
+  readonly keyMissing: number;
+}
+
+/**
+ * What the archive's writer knows about the backups. It is stored with the position, so that the other machines need
+ * not list the archive.
+ */
+export interface ArchiveSummary
+  extends Pick<ArchiveStatus, 'oldestAtMs' | 'backups' | 'unusableBackups' | 'lastBackupAtMs' | 'provenAtMs'> {
+  readonly problem: { readonly alarm: NonNullable<ArchiveStatus['alarm']>; readonly why: string } | null;
+}
+
 /** The state of a cluster's archive. Times are wall-clock times. */
 export interface ArchiveStatus {
   /** Where the archive is stored: a directory or a bucket. */
@@ -10,7 +25,13 @@ export interface ArchiveStatus {
   /** Why archiving fails or the archive may not be restorable. Null if neither is the case. */
   readonly why: string | null;
   /** Present while the problem is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
-  readonly alarm?: 'archive-failing' | 'archive-refused' | 'archive-unrestorable' | 'backups-failing' | undefined;
+  readonly alarm?:
+    | 'archive-failing'
+    | 'archive-refused'
+    | 'archive-unrestorable'
+    | 'backups-failing'
+    | 'cleanup-failing'
+    | undefined;
   /** The time from which every moment up to `newestAtMs` can be restored. Null if no base backup leads there. */
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */
@@ -21,6 +42,8 @@ export interface ArchiveStatus {
   readonly behindBytes: number | null;
   /** The number of base backups in the archive. */
   readonly backups: number;
+  /** How many complete backups cannot be restored now, by state, including weekly, monthly and yearly ones. */
+  readonly unusableBackups?: UnusableBackupCounts | undefined;
   readonly lastBackupAtMs: number | null;
   /** When a test restore of the archive, up to its newest WAL, last succeeded. Null if none has succeeded. */
   readonly provenAtMs: number | null;

@@ -53,10 +53,5 @@ export function groupBySegment(
   wal: readonly WalArchiveObject[],
   segmentBytes: number,
 ): ReadonlyMap<string, readonly WalArchiveObject[]> {
-  const bySegment = new Map<string, WalArchiveObject[]>();
-  for (const object of wal) {
-    const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
-    bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
-  }
-  return bySegment;
+  return Map.groupBy(wal, ({ timeline, startLsn }) => walSegmentName(timeline, startLsn, segmentBytes));
 }

@@ -469,6 +469,16 @@ export const ERROR_CATALOG = {
     action: 'Choose another directory with --into.',
     exit: 'error',
   },
+  'no-such-backup': {
+    message: '{path} has no backup {id}.',
+    action: '`understudy backup list` shows the IDs.',
+    exit: 'error',
+  },
+  'backup-needed': {
+    message: 'The backup {id} is needed: {why}.',
+    action: 'Nothing was deleted. It expires by itself, and sooner with a lower `backups.keep`.',
+    exit: 'refused',
+  },
   'bad-backup': {
     message: '{path} is not a complete backup: {why}.',
     action: 'Use another backup, or create a new one with `understudy backup create`.',
@@ -500,6 +510,12 @@ export const ERROR_CATALOG = {
     message: '{path} is the archive of another cluster ({owner}).',
     action:
       'If that cluster is lost and you want its data, {how}. A cluster with other data needs only another location in `backups.to`. Nothing was touched.',
+    exit: 'refused',
+  },
+  'archive-occupied': {
+    message: '{path} holds backups of {tool}.',
+    action:
+      'Give `backups.to` a place of its own, such as a new folder in that one. The other backups were not touched.',
     exit: 'refused',
   },
   'archive-refused': {

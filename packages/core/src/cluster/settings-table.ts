@@ -399,6 +399,13 @@ export const SETTINGS_TABLE = {
     scope: 'members',
     description: 'For how many years the first full backup is kept beyond `backups.keep`.',
   },
+  'backups.cleanup': {
+    type: 'boolean',
+    default: true,
+    scope: 'members',
+    description:
+      'Whether expired backups and WAL are deleted. Set it to false if Understudy has no right to delete in the archive.',
+  },
   'repository.fetchBackup': {
     type: 'shellCommand',
     default: null,

@@ -3,10 +3,11 @@ import { describe, expect, it } from 'vitest';
 import {
   type ArchivedBackup,
   type ArchiveListing,
-  chooseBaseForIncrementalBackup,
   findArchiveGaps,
   findExpiredObjects,
   isBackupDue,
+  isBackupUsable,
+  isPeriodicWorkDue,
   listRetentions,
   planRecovery,
   type RetentionPolicy,
@@ -60,8 +61,12 @@ class SimulatedArchive {
     const atMs = this.nowMs + this.clockErrorMs;
     const { position, backups, wal } = this.listing;
     const { timeline, lsn } = position!;
-    const sized = backups.map(each => ({ ...each, bytes: each.basedOn ? 1 : 10 }));
-    const basedOn = chooseBaseForIncrementalBackup(sized, position!, this.#policy, atMs);
+    // Earlier releases took incremental backups, but began each week, month and year with a full one.
+    const full = backups.findLast(each => !each.basedOn);
+    const isRecent = ({ endedAtMs }: ArchivedBackup): boolean =>
+      !isPeriodicWorkDue(endedAtMs, this.#policy.retentionMs, atMs) &&
+      RETENTION_PERIODS.every(period => getPeriodNumber(period, endedAtMs) === getPeriodNumber(period, atMs));
+    const basedOn = full && isBackupUsable(full, position!) && isRecent(full) ? full.id : null;
     const range = { timeline, startLsn: lsn + 100n, endLsn: lsn + SEGMENT + 100n };
     const backup = { ...range, id: `b${this.taken.length}`, endedAtMs: atMs, ...(basedOn && { basedOn }) };
     const segments = [lsn, lsn + SEGMENT].map(startLsn => ({ timeline, startLsn, endLsn: startLsn + SEGMENT }));
@@ -172,7 +177,9 @@ it('a backup that is damaged or lacks WAL gives way to the next of its period', 
   const { listing, nowMs } = archive;
   const findYearly = (change: object) =>
     listRetentions({ ...listing, ...change }, YEARS, nowMs).find(({ reason }) => reason === 'yearly')?.backup.id;
-  expect([{}, { damagedIds: ['b0'] }, { wal: listing.wal.slice(1) }].map(findYearly)).toEqual(['b0', 'b1', 'b1']);
+  const first = (state: string) => ({ backups: [{ ...listing.backups[0], trouble: { state } }, listing.backups[1]] });
+  expect([{}, first('damaged'), { wal: listing.wal.slice(1) }].map(findYearly)).toEqual(['b0', 'b1', 'b1']);
+  expect([first('cold'), first('key-missing')].map(findYearly)).toEqual(['b0', 'b0']);
 });
 
 describe('a time of day', () => {

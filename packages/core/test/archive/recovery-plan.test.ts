@@ -1,8 +1,6 @@
 import {
   type ArchivedBackup,
   type ArchiveListing,
-  assessBackups,
-  chooseBaseForIncrementalBackup,
   computeGaplessStartLsn,
   findArchiveResumePoint,
   findContiguousWalRanges,
@@ -217,14 +215,15 @@ describe('continuing an archive', () => {
   });
 
   it('names a gap, a failed first backup and a failed test restore as reasons why a restore may fail', () => {
-    const position = LISTING.position!;
     const none = { backup: null, testRestore: null };
-    expect(findRestoreProblem(LISTING.backups, position, none)).toBeNull();
-    expect(findRestoreProblem(LISTING.backups, position, { ...none, backup: 'no space' })).toBeNull();
-    expect(findRestoreProblem([], position, none)).toBeNull();
-    expect(findRestoreProblem([], position, { ...none, backup: 'no space' })).toContain('no space');
-    expect(findRestoreProblem(LISTING.backups, { ...position, sinceLsn: lsn(6) }, none)).toContain('does not connect');
-    expect(findRestoreProblem(LISTING.backups, position, { ...none, testRestore: 'bad page' })).toContain('bad page');
+    expect(findRestoreProblem(LISTING.backups, LISTING.backups, none)).toBeNull();
+    expect(findRestoreProblem(LISTING.backups, LISTING.backups, { ...none, backup: 'no space' })).toBeNull();
+    expect(findRestoreProblem([], [], none)).toBeNull();
+    expect(findRestoreProblem([], [], { ...none, backup: 'no space' })).toContain('no space');
+    expect(findRestoreProblem(LISTING.backups, [], none)).toContain('does not connect');
+    expect(findRestoreProblem(LISTING.backups, LISTING.backups, { ...none, testRestore: 'bad page' })).toContain(
+      'bad page',
+    );
   });
 
   it('keeps a full backup while an incremental one needs it, and removes the incremental one first', () => {
@@ -234,17 +233,6 @@ describe('continuing an archive', () => {
     expect(
       findExpiredObjects({ ...LISTING, backups: [...backups, backup('c', 3, 6, 6000)] }, keep(0), 9000).backups,
     ).toEqual(backups.toReversed());
-  });
-
-  it('bases a backup on the last full one, unless that is old, on another history, or mostly changed', () => {
-    const full = { ...backup('a', 1, 2, 1000), bytes: 100 };
-    const incremental = (bytes: number) => ({ ...backup('b', 3, 5, 5000), basedOn: 'a', bytes });
-    const position = LISTING.position!;
-    expect(chooseBaseForIncrementalBackup([full, incremental(50)], position, keep(9000), 9000)).toBe('a');
-    expect(chooseBaseForIncrementalBackup([full, incremental(51)], position, keep(9000), 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([full], position, keep(8000), 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([{ ...full, timeline: 2 }], position, keep(9000), 9000)).toBeNull();
-    expect(chooseBaseForIncrementalBackup([], position, keep(9000), 9000)).toBeNull();
   });
 
   it('keeps exactly what is needed to restore within the retention period', () => {
@@ -284,21 +272,17 @@ describe('damage', () => {
     ).toBe(lsn(segment));
   });
 
-  it('a gap is a loss until an intact backup replaces the backups before it', () => {
-    const afterGap = { ...position, sinceLsn: lsn(4) };
-    expect(assessBackups(LISTING.backups, [], position).loss).toBeNull();
-    expect(assessBackups(LISTING.backups, [], afterGap)).toMatchObject({
-      usable: [{ id: 'b' }],
-      lostIds: ['a'],
-      loss: expect.stringContaining('0/4000000'),
-    });
-    const replaced = [...LISTING.backups, { ...backup('c', 3, 6, 9000), replaces: ['a'] }];
-    expect(assessBackups(replaced, [], afterGap).loss).toBeNull();
-    expect(assessBackups(replaced, ['c'], afterGap).loss).toContain('c is damaged');
-  });
-
   it('a damaged backup does not make an intact one expire', () => {
-    expect(findExpiredObjects({ ...LISTING, damagedIds: ['b'] }, keep(0), 9000)).toEqual(NOTHING);
+    expect(
+      findExpiredObjects(
+        {
+          ...LISTING,
+          backups: [LISTING.backups[0]!, { ...LISTING.backups[1]!, trouble: { state: 'damaged', why: '' } }],
+        },
+        keep(0),
+        9000,
+      ),
+    ).toEqual(NOTHING);
   });
 
   it('a backup can be chosen if it precedes the target', () => {

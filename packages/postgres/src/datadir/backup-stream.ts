@@ -88,7 +88,6 @@ function requireValidTablespace(tablespace: Tablespace): Tablespace {
 
 interface BaseBackupCommandOptions {
   readonly hasManifest?: boolean;
-  readonly isIncremental?: boolean;
   /** In KiB per second. The default, 0, is no limit. */
   readonly maxRateKb?: number;
 }
@@ -97,16 +96,12 @@ interface BaseBackupCommandOptions {
  * Returns the BASE_BACKUP command in the syntax of this major version. The label appears in backup_label and in the
  * server log. The command neither sends the WAL nor waits for PostgreSQL's own archiving, which may be failing.
  */
-export function baseBackupCommand(
-  major: number,
-  { hasManifest, isIncremental, maxRateKb }: BaseBackupCommandOptions = {},
-): string {
+export function baseBackupCommand(major: number, { hasManifest, maxRateKb }: BaseBackupCommandOptions = {}): string {
   const options = [
     "LABEL 'understudy'",
     'PROGRESS',
     ...(major >= 15 ? ["CHECKPOINT 'fast'", 'WAIT false'] : ['FAST', 'NOWAIT']),
     ...(hasManifest ? ["MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'SHA256'"] : []),
-    ...(isIncremental ? ['INCREMENTAL'] : []),
     ...(maxRateKb ? [`MAX_RATE ${maxRateKb}`] : []),
   ];
   return `BASE_BACKUP ${major >= 15 ? `(${options.join(', ')})` : options.join(' ')}`;

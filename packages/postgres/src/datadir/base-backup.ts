@@ -2,7 +2,6 @@
 // and the archiver all use it. The server would send the backup's WAL only at the end, when it may have removed it, so
 // each caller obtains the WAL while the backup runs.
 
-import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import {
   type CopyProgress,
@@ -15,7 +14,7 @@ import {
 import { freeBuffer } from '@understudy/os';
 import { BackendMessageType, FRAME_HEADER_BYTES, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
-import type { Connection, CopyInConnection } from '../client/connection.ts';
+import type { Connection } from '../client/connection.ts';
 import { queryDatabasesVersion } from '../instance/database-copies.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
 import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
@@ -53,8 +52,6 @@ interface BackupRange {
 
 /** An error of a callback ends the backup. */
 export interface BaseBackupOptions {
-  /** The manifest of an earlier backup, which makes this one incremental (PostgreSQL 17 and later). */
-  readonly priorManifest?: Buffer | undefined;
   /** Called before the first byte, with the estimated size of the data directory without its tablespaces. */
   readonly onStart?: (start: BackupStart, dataDirectoryBytes: number) => void;
   /** Called after `onStart`, and then for each MiB. */
@@ -71,9 +68,6 @@ const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
  * Data is passed to the sink in blocks of this size, because most of a sink's cost is per call rather than per byte.
  */
 const BATCH_BYTES = 1024 * 1024;
-
-/** A manifest is uploaded in messages of this size. */
-const UPLOAD_CHUNK_BYTES = 64 * 1024;
 
 /** A server that sends nothing for this long is considered dead. */
 const STALL_TIMEOUT_MS = 60_000;
@@ -92,11 +86,10 @@ export async function streamBaseBackup(
   connection: Connection,
   major: number,
   sink: BackupSink,
-  { priorManifest, onStart, onProgress }: BaseBackupOptions,
+  { onStart, onProgress }: BaseBackupOptions,
 ): Promise<BackupRange> {
   const databases = await queryDatabasesVersion(connection);
   const maxRateKb = await readMaxRateKb(connection);
-  if (priorManifest) await uploadManifest(connection, priorManifest);
   const { client, stream } = connection;
   const reader = new BackupStreamReader(major);
   const positions: BackupStart[] = [];
@@ -133,11 +126,7 @@ export async function streamBaseBackup(
     };
     stopIntercepting = interceptCopyData(stream, onCopyData, fail);
     const query = new pg.Query<Record<string, string | null>>(
-      baseBackupCommand(major, {
-        hasManifest: sink.needsManifest,
-        isIncremental: priorManifest !== undefined,
-        maxRateKb,
-      }),
+      baseBackupCommand(major, { hasManifest: sink.needsManifest, maxRateKb }),
     );
     query.on('row', row => {
       // The first result set has the start of the backup, and the last has its end.
@@ -173,19 +162,6 @@ async function readMaxRateKb(connection: Connection): Promise<number> {
   const rateKb = parseMaxCopyRateKb(rows?.[0]?.['rate'] || '0');
   if (rateKb !== null) return rateKb;
   throw new PostgresError('clone-failed', `${MAX_COPY_RATE_SETTING} of the source is not a size from 32kB to 1GB`);
-}
-
-async function uploadManifest({ client, stream }: Connection, manifest: Buffer): Promise<void> {
-  const query = Object.assign(new pg.Query('UPLOAD_MANIFEST'), {
-    handleCopyInResponse(copy: CopyInConnection): void {
-      for (let at = 0; at < manifest.length; at += UPLOAD_CHUNK_BYTES)
-        copy.sendCopyFromChunk(manifest.subarray(at, at + UPLOAD_CHUNK_BYTES));
-      copy.endCopyFrom();
-    },
-  });
-  const abort = (): void => void stream.destroy();
-  stream.setTimeout(STALL_TIMEOUT_MS, abort);
-  await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
 }
 
 /**

@@ -4,7 +4,7 @@
 import { randomUUID } from 'node:crypto';
 import { join, resolve } from 'node:path';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '@understudy/archive';
-import { Archive, ArchiveError, openArchiveStorage } from '@understudy/archive';
+import { Archive, ArchiveError, findOtherBackups, openArchiveStorage } from '@understudy/archive';
 import type { ArchiveStatus, RetentionPolicy } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
@@ -100,7 +100,8 @@ export function foreignArchiveError(address: string, owner: string, form: Cluste
 
 /**
  * Returns the name of the cluster whose archive is at this place, unless that is the given cluster. Throws
- * `archive-key` if the key file cannot be used for it, and `archive-unusable` if the place cannot be read.
+ * `archive-occupied` if the place has other backups instead, `archive-key` if the key file cannot be used for it, and
+ * `archive-unusable` if the place cannot be read.
  */
 export async function findOtherArchiveOwner(
   archive: ArchiveSpec | undefined,
@@ -108,18 +109,21 @@ export async function findOtherArchiveOwner(
 ): Promise<string | null> {
   if (!archive?.to) return null;
   const { to: path, keyFile = null } = archive;
-  const existingArchive = await openArchiveStorage(path, keyFile, { stallTimeoutMs })
-    .then(storage => Archive.openIfExists(storage))
+  const found = await openArchiveStorage(path, keyFile, { stallTimeoutMs })
+    .then(async storage => (await Archive.openIfExists(storage)) ?? (archive.begun ? null : findOtherBackups(storage)))
     .catch((error: Error) => {
-      const code = error instanceof ArchiveError && error.code === 'archive-key' ? error.code : 'archive-unusable';
+      const code =
+        error instanceof ArchiveError && error.code.startsWith('archive-key') ? 'archive-key' : 'archive-unusable';
       throw new UnderstudyError(code, { path, why: error.message }, { cause: error });
     });
-  return existingArchive && existingArchive.owner.id !== archive.id ? existingArchive.owner.cluster : null;
+  if (typeof found === 'string')
+    throw new UnderstudyError('archive-occupied', { path: path.replace(/\?.*/s, ''), tool: found });
+  return found && found.owner.id !== archive.id ? found.owner.cluster : null;
 }
 
 /**
- * Throws `archive-foreign` if {@link findOtherArchiveOwner} finds one, and `archive-key`. If the place cannot be read,
- * the check passes and returns why; the archiver reports that later too. Otherwise returns null.
+ * Throws `archive-foreign` if {@link findOtherArchiveOwner} finds one, `archive-occupied` and `archive-key`. If the
+ * place cannot be read, the check passes and returns why; the archiver reports that later too. Otherwise returns null.
  */
 export async function assertArchiveNotOwnedByOtherCluster(
   archive: ArchiveSpec | undefined,
@@ -128,7 +132,7 @@ export async function assertArchiveNotOwnedByOtherCluster(
   const owner = await findOtherArchiveOwner(archive).catch((error: UnderstudyError) => error);
   if (owner === null) return null;
   if (typeof owner === 'string') throw foreignArchiveError(archive!.to!, owner, form);
-  if (owner.code === 'archive-key') throw owner;
+  if (owner.code !== 'archive-unusable') throw owner;
   return String(owner.details['why']);
 }
 
@@ -139,6 +143,8 @@ export async function assertArchiveNotOwnedByOtherCluster(
 export async function findObstacleToEmptyCluster(archive: ArchiveSpec, form: ClusterForm): Promise<string | null> {
   const owner = await findOtherArchiveOwner(archive, CREATION_STALL_TIMEOUT_MS).catch((error: Error) => error);
   if (owner === null) return null;
+  if (owner instanceof UnderstudyError && owner.code === 'archive-occupied')
+    return `${owner.message} Give \`backups.to\` a place of its own`;
   const how = describeHowToRestore(archive.to!, form);
   return typeof owner === 'string'
     ? `\`backups.to\` has the archive of the cluster ${owner}. If no member has its data any more, ${how}`
@@ -168,6 +174,7 @@ export function buildArchiverOptions(
     credentials,
     tls,
     ...toRetentionPolicy(backups),
+    cleansUp: backups.cleanup,
     ...(backups.at !== null && { backupTime: parseTimeOfDay(backups.at)! }),
     verifyIntervalMs: parseDuration(backups.testRestoreEvery)!,
     verifyOptions: {

@@ -6,6 +6,7 @@ import {
   Archive,
   ArchiveError,
   estimateRestoreBytes,
+  findRecordOfPlan,
   formatWalGapError,
   openArchiveStorage,
   type RecoveryStopPoint,
@@ -14,6 +15,7 @@ import {
   TURNED_OFF_NOTES,
 } from '@understudy/archive';
 import {
+  describeIncrementalRisk,
   formatRecoveryTargetTime,
   type RecoveryPlan,
   type RecoveryPlanError,
@@ -52,7 +54,7 @@ export type DataOrigin =
   | {
       readonly kind: 'archive';
       readonly from: string;
-      /** The path of the key file, or null. It is used only if the archive is encrypted. */
+      /** The path of the key file, or null if the archive is plain. */
       readonly keyFile: string | null;
       readonly target: RecoveryTarget;
       /** The base backup to start from. The default is the newest one that works. */
@@ -92,7 +94,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
     const atMs = 'atMs' in target ? target.atMs : undefined;
-    const storage = await openArchiveStorage(from, origin.keyFile, { readsPlainArchive: true });
+    const storage = await openArchiveStorage(from, origin.keyFile);
     const archive = await Archive.openIfExists(storage, atMs);
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
@@ -100,7 +102,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
     if (!result.ok)
       throw new UnderstudyError('moment-unreachable', {
         moment: describeRecoveryTarget(target),
-        why: describePlanError(result.error),
+        why: (await findTroubleOfPlan(archive, result.error)) ?? describePlanError(result.error),
       });
     const { plan } = result;
     if (target.kind === 'newest' && plan.endsAtGap)
@@ -108,7 +110,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
         moment: describeRecoveryTarget(target),
         why: formatWalGapError(plan),
       });
-    const backup = (await archive.listBackups()).find(({ id }) => id === plan.backup.id);
+    const backup = await findRecordOfPlan(archive, plan);
     return {
       kind: 'archive',
       archive,
@@ -120,6 +122,15 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
       superuserRole: backup?.superuserRole,
     };
   });
+}
+
+/** A plan knows nothing of a backup whose record cannot be read. Returns the trouble of one that it may lack. */
+async function findTroubleOfPlan(archive: Archive, error: RecoveryPlanError): Promise<string | undefined> {
+  if (error.kind !== 'empty' && !('id' in error)) return undefined;
+  const { entries } = await archive.readInventory();
+  const isMeant = (id: string): boolean => error.kind === 'empty' || id === error.id;
+  return entries.findLast(({ id, backup, trouble }) => !backup && trouble?.state !== 'unfinished' && isMeant(id))
+    ?.trouble?.why;
 }
 
 /**
@@ -242,7 +253,7 @@ export async function translateArchiveErrors<T>(path: string, work: () => Promis
     if (error instanceof ArchiveError && error.code === 'archive-diverged')
       throw new UnderstudyError('archive-refused', { path, why: error.message }, { cause: error });
     if (error instanceof ArchiveError) {
-      const code = error.code === 'archive-key' ? error.code : 'archive-unusable';
+      const code = error.code.startsWith('archive-key') ? 'archive-key' : 'archive-unusable';
       throw new UnderstudyError(code, { path, why: error.message }, { cause: error });
     }
     throw error instanceof PostgresError ? toBackupError(error, path) : error;
@@ -274,6 +285,8 @@ function describePlanError(error: RecoveryPlanError): string {
       return `the archive has no base backup ${error.id} that leads there; the choices are: ${error.suitableIds.join(', ') || 'none'}. To restore a backup's own moment, give its ID as the time`;
     case 'backup-missing':
       return error.lacksWal ? 'its WAL is missing in the archive' : 'the archive has no such backup';
+    case 'restore-untimed':
+      return `it may lie before or after the restore that began timeline ${error.timeline}, whose record in set-back/ cannot be read; name a moment after the next base backup`;
     case 'before-first':
       return `the earliest possible moment is ${formatUtcTime(roundUpToSecond(error.firstMs))} (${formatLsn(error.firstLsn)})${error.hasOlderBackups ? ', apart from the older backups in `understudy backup list`, whose ID can be given as the time' : ''}`;
     case 'after-last':
@@ -308,12 +321,14 @@ export function listRestoreWarnings({
   invalidDatabases,
   backupFailures,
   backupId,
+  isIncremental,
   clockStep,
   lsn,
 }: RecoveryStopPoint): readonly string[] {
   const warnings = invalidDatabases.map(describeInvalidDatabase);
   if (backupFailures.length > 0)
     warnings.push(`THE OLDER BASE BACKUP ${backupId} WAS USED, because ${backupFailures.join('; ')}`);
+  if (isIncremental) warnings.push(`CHECK THE DATA, because ${describeIncrementalRisk(backupId)}`);
   if (clockStep !== null)
     warnings.push(
       `THE CLOCK WAS WRONG, and went back from ${formatUtcTime(clockStep.fromMs)} to ${formatUtcTime(clockStep.toMs)}: check the data, which ends at ${formatLsn(lsn)}, and name a WAL position or \`latest\` if commits with a wrong time are missing`,

@@ -124,7 +124,7 @@ async function useClusterArchive(
   await translateArchiveErrors(redactArchiveAddress(from), async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from, keyFile));
     if (archive === null) return;
-    if (archive.owner.id !== state.archive?.id) throw foreignArchiveError(from, archive.owner.cluster, 'one-machine');
+    if (!archive.mayBelongTo(state.archive?.id)) throw foreignArchiveError(from, archive.owner.cluster, 'one-machine');
     await use(archive);
   });
   return { state, from, keyFile };

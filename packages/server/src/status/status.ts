@@ -207,6 +207,7 @@ function buildPrimarySince(
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
   if (!archive?.alarm) return [];
+  if (archive.alarm === 'cleanup-failing') return [`THE ARCHIVE IS NOT CLEANED UP: ${archive.why}.`];
   return [`${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`];
 }
 

@@ -341,7 +341,13 @@ function archiveText(archive: ArchiveStatus): string {
   const { to, state, why, alarm, runningBackup } = archive;
   const progress = runningBackup ? `; base backup at ${formatCopyProgress(runningBackup)}` : '';
   const failure = alarm ? '; FAILING (see the alarm)' : `; FAILING: ${why}`;
-  return `${to}: ${describeRestorableRange(archive)}${progress}${state === 'failing' ? failure : ''}`;
+  return `${to}: ${describeRestorableRange(archive)}${describeUnusableBackups(archive)}${progress}${state === 'failing' ? failure : ''}`;
+}
+
+function describeUnusableBackups({ unusableBackups }: ArchiveStatus): string {
+  const { damaged = 0, cold = 0, keyMissing = 0 } = unusableBackups ?? {};
+  const counts = Object.entries({ damaged, 'in cold storage': cold, 'whose key is missing': keyMissing });
+  return counts.map(([words, count]) => (count > 0 ? `; base backups ${words}: ${count}` : '')).join('');
 }
 
 function describeRestorableRange({ state, oldestAtMs, newestAtMs, backups }: ArchiveStatus): string {

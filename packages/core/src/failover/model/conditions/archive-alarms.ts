@@ -25,6 +25,14 @@ const ROWS = {
     cleared: 'A base backup has succeeded.',
     isFoundLate: true,
   },
+  'cleanup-failing': {
+    problem: 'Expired backups or WAL cannot be deleted from the archive.',
+    effect: `${NOT_AFFECTED} Backups and restores go on, but the archive grows.` as string,
+    remedy:
+      'Give Understudy the right to delete in the archive. If you withhold it on purpose, run `understudy config set backups.cleanup false`. The cleanup is retried within an hour.',
+    cleared: 'The cleanup of the archive no longer fails.',
+    isFoundLate: true,
+  },
   'archive-refused': {
     problem:
       'WAL archiving has stopped, because the archive may belong to another cluster, or to another copy of this cluster.',

@@ -1,6 +1,6 @@
 // `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
-import { Archive, addBackupToArchive, createSingleBackup, openArchiveStorage } from '@understudy/archive';
+import { type Archive, addBackupToArchive, createSingleBackup, openArchiveStorage } from '@understudy/archive';
 import { getClusterConfiguration } from '@understudy/core/archive';
 import {
   type CopyProgress,
@@ -45,7 +45,7 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
   const archive = await translateArchiveErrors(displayAddress(address), async () => {
     if (isClusterArchive) return await openClusterArchive(client, address, keyFile);
     for (const each of [address, destination])
-      if (await Archive.openIfExists(await openArchiveStorage(each, keyFile, { readsPlainArchive: true })))
+      if ((await (await openArchiveStorage(each, keyFile)).listChildren('')).includes('archive.json'))
         throw new UnderstudyError('backup-exists', { path: displayAddress(each) });
     return null;
   });

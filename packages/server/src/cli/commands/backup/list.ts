@@ -1,13 +1,11 @@
 // `understudy backup list`: prints the base backups of an archive, or the single backups in a folder, oldest first.
 
 import type { Archive, BackupRecord } from '@understudy/archive';
-import { listRetentions, type Retention, type RetentionPolicy } from '@understudy/core/archive';
-import { type ClusterState, DEFAULT_SETTINGS, EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import { toRetentionPolicy } from '../../../provision/archive-config.ts';
+import { type BackupState, getBackupStartMs, listRetentions, type Retention } from '@understudy/core/archive';
+import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
-import { withSharedSettings } from '../../../settings/shared.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
-import { displayAddress, openArchives, resolveBackupLocation } from './locations.ts';
+import { type BackupLocation, displayAddress, findPolicy, openArchives, resolveBackupLocation } from './locations.ts';
 
 export interface BackupListOptions extends CommonCliOptions {
   readonly place?: string;
@@ -25,19 +23,51 @@ export interface BackupRetention {
   readonly isStandalone?: true;
 }
 
+/** `--json` prints this with each of `backups`, and alone in `others` if the backup has no record that can be read. */
+interface BackupCondition {
+  readonly id: string;
+  readonly archive: string;
+  readonly state: BackupState;
+  /** Absent if the backup is usable. */
+  readonly why?: string;
+}
+
 interface Entry {
-  readonly backup: ListedBackup;
+  /** When the backup ended, or else when it began. */
+  readonly atMs: number;
+  readonly condition: BackupCondition;
+  readonly backup: ListedBackup | null;
   readonly retention: BackupRetention;
 }
 
+const STATE_LABELS = {
+  usable: '',
+  unfinished: '  UNFINISHED',
+  damaged: '  DAMAGED',
+  cold: '  IN COLD STORAGE',
+  'key-missing': '  NEEDS A KEY THAT IS MISSING',
+} as const;
+
+/** Throws `archive-unusable` or `archive-key` if no archive at the place can be opened. */
 export async function run(context: CommandContext, options: BackupListOptions): Promise<ExitCode> {
   const location = await resolveBackupLocation(context, options, options.place);
+  const { archives, failures } = await openArchives(location);
   const entries: Entry[] = [];
-  const state = location.isClusterArchive ? location.state : null;
-  for (const archive of await openArchives(location))
-    entries.push(...(await translateArchiveErrors(archive.storage.displayName, () => listBackups(archive, state))));
-  entries.sort((a, b) => a.backup.endedAtMs - b.backup.endedAtMs);
-  const json = { backups: entries.map(({ backup }) => backup), retention: entries.map(({ retention }) => retention) };
+  const allFailures = [...failures];
+  for (const archive of archives)
+    await translateArchiveErrors(archive.storage.displayName, () => listBackups(archive, location)).then(
+      found => entries.push(...found),
+      (error: Error) => allFailures.push(error),
+    );
+  if (entries.length === 0 && allFailures[0]) throw allFailures[0];
+  for (const { message } of allFailures) context.terminal.err(`${message}\n`);
+  entries.sort((a, b) => a.atMs - b.atMs);
+  const recorded = entries.filter(({ backup }) => backup !== null);
+  const json = {
+    backups: recorded.map(({ backup, condition }) => ({ ...backup, ...condition })),
+    retention: recorded.map(({ retention }) => retention),
+    others: entries.filter(({ backup }) => backup === null).map(({ condition }) => condition),
+  };
   if (options.json) context.terminal.out(`${JSON.stringify(json)}\n`);
   else if (entries.length > 0) context.terminal.out(entries.map(formatBackupLine).join(''));
   else
@@ -47,35 +77,22 @@ export async function run(context: CommandContext, options: BackupListOptions): 
   return EXIT_CODES.ok;
 }
 
-async function listBackups(archive: Archive, state: ClusterState | null): Promise<readonly Entry[]> {
-  const listing = await archive.readListing();
-  // A single backup is unfinished until it has a position.
-  if (listing.position === null) return [];
-  const { records, incompleteIds, standaloneIds } = await archive.readBackupInventory();
-  const damagedIds = [...incompleteIds, ...(await archive.readDamageRecord()).backupIds];
-  const policy = await findPolicy(archive, state);
-  const retentions = policy && listRetentions({ ...listing, damagedIds }, policy, Date.now());
-  return records.map(record => ({
-    backup: toListedBackup(archive.storage.displayName, archive.owner.cluster, record),
-    retention: {
-      id: record.id,
-      ...(retentions && { kept: retentions.flatMap(({ backup, ...rest }) => (backup.id === record.id ? rest : [])) }),
-      ...(standaloneIds.includes(record.id) && { isStandalone: true }),
-    },
-  }));
-}
-
-/** Returns the policy of the archive's cluster, or null for a single backup or if the archive does not tell. */
-async function findPolicy(archive: Archive, state: ClusterState | null): Promise<RetentionPolicy | null> {
-  let shared = state?.settings;
-  if (state === null) {
-    const object = (await archive.listConfigurations()).at(-1);
-    // The backups must be listed even if the record is damaged.
-    const record = object && (await archive.readConfiguration(object).catch(() => null));
-    if (!record?.server) return null;
-    shared = { version: 0, values: record.settings, adopted: record.adoptedSettings };
-  }
-  return toRetentionPolicy(withSharedSettings(DEFAULT_SETTINGS, shared).backups);
+async function listBackups(archive: Archive, location: BackupLocation): Promise<readonly Entry[]> {
+  const { entries, listing, records } = await archive.readInventory();
+  const policy = await findPolicy(archive, location);
+  const retentions = policy && listRetentions(listing, policy, Date.now());
+  const { displayName } = archive.storage;
+  return entries.map(({ id, trouble, backup, isStandalone }): Entry => {
+    // A single backup is unfinished until it has a position.
+    const record = listing.position && records.get(id);
+    const kept = backup && retentions?.flatMap(({ backup: each, ...rest }) => (each.id === id ? rest : []));
+    return {
+      atMs: backup?.endedAtMs ?? (getBackupStartMs(id) || 0),
+      condition: { id, archive: displayName, state: 'usable', ...trouble },
+      backup: record ? toListedBackup(displayName, archive.owner.cluster, record) : null,
+      retention: { id, ...(kept && { kept }), ...(isStandalone && { isStandalone }) },
+    };
+  });
 }
 
 export function toListedBackup(archive: string, cluster: string, record: BackupRecord): ListedBackup {
@@ -85,10 +102,14 @@ export function toListedBackup(archive: string, cluster: string, record: BackupR
 
 const formatTime = (atMs: number): string => new Date(atMs).toISOString().replace('T', ' ').slice(0, 19);
 
-function formatBackupLine({ backup, retention }: Entry): string {
-  const { id, archive, endedAtMs, bytes, basedOn, cluster, serverVersion, timeline } = backup;
-  const kind = basedOn === undefined ? 'full' : 'incremental';
-  return `${formatTime(endedAtMs)} UTC  ${formatBytes(bytes).padStart(9)}  ${kind.padEnd(11)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline}  ${id}  ${archive}${describeRetention(retention)}\n`;
+function formatBackupLine({ atMs, condition, backup, retention }: Entry): string {
+  const { id, archive, state, why } = condition;
+  const kind = backup?.basedOn === undefined ? 'full' : 'incremental';
+  const details = backup
+    ? `${formatBytes(backup.bytes).padStart(9)}  ${kind.padEnd(11)}  ${backup.cluster}, PostgreSQL ${backup.serverVersion}, timeline ${backup.timeline}  `
+    : '';
+  const trouble = why === undefined ? '' : `${STATE_LABELS[state]}${why.slice(why.indexOf(':'))}`;
+  return `${formatTime(atMs)} UTC  ${details}${id}  ${archive}${describeRetention(retention)}${trouble}\n`;
 }
 
 function describeRetention({ kept, isStandalone }: BackupRetention): string {

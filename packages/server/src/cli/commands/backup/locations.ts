@@ -1,21 +1,25 @@
 // Finds the archives that the `backup` subcommands work on.
 
 import { Archive, openArchiveStorage } from '@understudy/archive';
-import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import type { RetentionPolicy } from '@understudy/core/archive';
+import { type ClusterState, DEFAULT_SETTINGS, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
 import { existsSync, stat } from '@understudy/os/fs';
 import { EmbeddedStore } from '@understudy/store';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
-import { resolveArchiveSpec, resolveKeyFile } from '../../../provision/archive-config.ts';
+import { resolveArchiveSpec, resolveKeyFile, toRetentionPolicy } from '../../../provision/archive-config.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import { loadCommandSettings } from '../../../settings/load.ts';
 import { findProjectDirectory } from '../../../settings/project.ts';
+import { withSharedSettings } from '../../../settings/shared.ts';
 import { findLocalCluster, findRemoteUrl } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { findNamedKeyFile } from '../../options/key-file.ts';
 import { resolveArchiveUrlOrPath } from '../../options/recovery-target.ts';
 
 const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
+/** The end of the name that `backup create --into` gives to a single backup's folder. */
+export const SINGLE_BACKUP_FOLDER: RegExp = /-\d{8}T\d{6}Z\/?$/;
 
 export interface BackupLocation {
   /** An absolute directory or an `s3://` URL. It is an archive, or holds single backups one level below. */
@@ -70,32 +74,55 @@ export function displayAddress(address: string): string {
 }
 
 /**
- * Opens the archive at the location, or else the archives directly below it. Throws `archive-unusable` if the storage
- * cannot be read, or if the cluster's own archive is not there.
+ * Opens the archive at the location, or else the archives directly below it. `failures` has the error of each of those
+ * that cannot be opened. Throws `archive-unusable` or `archive-key` if the location itself cannot be used.
  */
 export async function openArchives({
   address,
   isClusterArchive,
   keyFile,
-}: BackupLocation): Promise<readonly Archive[]> {
+}: BackupLocation): Promise<{ readonly archives: readonly Archive[]; readonly failures: readonly Error[] }> {
   return await translateArchiveErrors(displayAddress(address), async () => {
-    const storage = await openArchiveStorage(address, keyFile, { readsPlainArchive: !isClusterArchive });
-    const archive = await Archive.openIfExists(storage);
-    if (archive !== null) return [archive];
-    const names = isClusterArchive ? [] : await storage.list('');
-    const folders = new Set(
-      names.flatMap(({ name }) => /^([^/]+)\/(?:archive\.json$|position\.json$)/.exec(name)?.[1] ?? []),
-    );
-    const archives: Archive[] = [];
-    for (const each of isClusterArchive ? [address] : [...folders].sort().map(folder => joinAddress(address, folder)))
-      archives.push(await requireArchive(each, keyFile));
-    return archives;
+    const storage = await openArchiveStorage(address, keyFile);
+    const archive = isClusterArchive ? await requireArchive(address, keyFile) : await Archive.openIfExists(storage);
+    if (archive !== null) return { archives: [archive], failures: [] };
+    const [archives, failures]: [Archive[], Error[]] = [[], []];
+    const isArchive = async (folder: string): Promise<boolean> =>
+      // A folder of somebody else may be closed to this user.
+      (
+        await storage.listChildren(folder).catch(() => (SINGLE_BACKUP_FOLDER.test(folder) ? ['archive.json'] : []))
+      ).some(name => name === 'archive.json' || name === 'position.json');
+    for (const folder of (await storage.listChildren('')).filter(name => name.endsWith('/')).sort()) {
+      if (!(await isArchive(folder))) continue;
+      const each = joinAddress(address, folder.slice(0, -1));
+      await translateArchiveErrors(displayAddress(each), () => requireArchive(each, keyFile)).then(
+        found => archives.push(found),
+        (error: Error) => failures.push(error),
+      );
+    }
+    return { archives, failures };
   });
+}
+
+/** Returns the policy of the archive's cluster, or null for a single backup or if the archive does not tell. */
+export async function findPolicy(
+  archive: Archive,
+  { isClusterArchive, state }: BackupLocation,
+): Promise<RetentionPolicy | null> {
+  let shared = state?.settings;
+  if (!isClusterArchive) {
+    const object = (await archive.listConfigurations()).at(-1);
+    // The backups must be listed even if the record is damaged.
+    const record = object && (await archive.readConfiguration(object).catch(() => null));
+    if (!record?.server) return null;
+    shared = { version: 0, values: record.settings, adopted: record.adoptedSettings };
+  }
+  return toRetentionPolicy(withSharedSettings(DEFAULT_SETTINGS, shared).backups);
 }
 
 /** Throws `archive-unusable` if there is no archive at the address, and `ArchiveError`. */
 export async function requireArchive(address: string, keyFile: string | null): Promise<Archive> {
-  const archive = await Archive.openIfExists(await openArchiveStorage(address, keyFile, { readsPlainArchive: true }));
+  const archive = await Archive.openIfExists(await openArchiveStorage(address, keyFile));
   if (archive !== null) return archive;
   throw new UnderstudyError('archive-unusable', { path: displayAddress(address), why: 'archive.json is missing' });
 }
@@ -103,6 +130,6 @@ export async function requireArchive(address: string, keyFile: string | null): P
 /** Returns why this user must not write to the archive, whose files are private to their owner, or null if it may. */
 export async function findOwnerConflict(address: string): Promise<string | null> {
   if (address.startsWith('s3://') || !(await isAccessedAsRoot(address))) return null;
-  const { uid } = await stat(`${address}/archive.json`);
+  const { uid } = await stat(`${address}/archive.json`).catch(() => stat(`${address}/position.json`));
   return uid === 0 ? null : `${address} belongs to the user with ID ${uid}; run the command as that user`;
 }
