@@ -72,13 +72,14 @@ export function testStorageContract(getAddress: () => string): void {
     expect(String(await storage.read(name))).toBe('a');
   });
 
-  it("has no folder for a backup after the removal of the backup's last object", async () => {
+  // SeaweedFS lists a folder for some time after the removal of its last object, so `listChildren` may too.
+  it("removes a backup's objects one by one", async () => {
     const id = '20261201T023000.000Z/';
     for (const name of ['a', 'b']) await storage.create(`base/${id}${name}`, Buffer.from(name));
     await storage.remove(`base/${id}a`);
     expect(await listNames(storage, `base/${id}`)).toEqual([`base/${id}b`]);
     await storage.remove(`base/${id}b`);
     await storage.remove(`base/${id}b`);
-    expect(await storage.listChildren('base/')).toEqual(['b']);
+    expect(await listNames(storage, 'base/')).toEqual(['base/b']);
   });
 }

@@ -111,6 +111,13 @@ describe('a shared directory', () => {
     await expect(storage.remove(`${BACKUP}/a`)).rejects.toMatchObject({ code: 'archive-denied' });
   });
 
+  it("loses a backup's folder with its last file, and no other folder", async () => {
+    const files = [`${BACKUP}/a`, 'base/theirs/a'];
+    const { storage } = share(files);
+    for (const file of files) await storage.remove(file);
+    expect(await storage.listChildren('base/')).toEqual(['theirs/']);
+  });
+
   it("is written and listed while removals take a backup's folder away", async () => {
     const { storage } = share([]);
     const churn = async (name: string): Promise<void> => {
