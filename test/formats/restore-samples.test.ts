@@ -9,7 +9,9 @@ import { restoreAndStart } from '../../packages/archive/test/integration/archive
 import { clusterPaths } from '../../packages/server/src/cluster-dir/paths.ts';
 import { claimClusterArchive } from '../../packages/server/src/provision/restore.ts';
 import { TestCluster } from '../support/cluster.ts';
+import { freePort } from '../support/free-port.ts';
 import { createSandbox, sql, type TestMember } from '../support/postgres-fixture.ts';
+import { expectSuccess } from '../support/program.ts';
 import { openSampleArchive, readJson } from './samples.ts';
 
 type Sample = Awaited<ReturnType<typeof openSampleArchive>>;
@@ -63,21 +65,24 @@ test('the cluster of the sample is restored in place, and continues its archive'
   onTestFinished(() => cluster.destroy());
   const paths = clusterPaths(cluster.data);
   cpSync(join(sample.directory, 'cluster'), cluster.data, { recursive: true });
-  // Git does not store empty directories.
-  mkdirSync(join(cluster.data, 'run'), { recursive: true });
-  const state = readFileSync(paths.state, 'utf8').replaceAll('/srv/shop', sample.directory);
+  // Git does not store an empty directory.
+  mkdirSync(paths.run);
+  const state = readFileSync(paths.state, 'utf8')
+    .replaceAll('/srv/shop', sample.directory)
+    .replace('"port": 5433', `"port": ${cluster.memberPort}`)
+    .replace('"port": 5434', `"port": ${await freePort()}`);
   writeFileSync(paths.state, state);
   await claimClusterArchive(paths, null);
 
-  expect(await cluster.command('restore', '--to', 'latest', '--yes')).toMatchObject({ code: 0 });
-  expect(await cluster.up()).toMatchObject({ code: 0 });
+  expectSuccess(await cluster.command('restore', '--to', 'latest', '--yes'));
+  expectSuccess(await cluster.up());
   const pool = cluster.pool(1);
   expect((await pool.query('SELECT current_user')).rows).toEqual([{ current_user: 'shop' }]);
   await pool.query("INSERT INTO orders VALUES (-1, 'by this release')");
   await pool.end();
   const writtenAtMs = Date.now();
   await cluster.waitForStatus('the row is archived', ({ archive }) => (archive?.newestAtMs ?? 0) > writtenAtMs);
-  expect(await cluster.command('down')).toMatchObject({ code: 0 });
+  expectSuccess(await cluster.command('down'));
 
   expect((await checkArchive(sample.archive)).problems).toEqual([]);
   const copy = await restore(sample, { kind: 'newest' }, backup!.id);
