@@ -28,16 +28,19 @@ export interface ScenarioOptions {
 
 const BACKUP_FOLDER = /^shop\/base\/\d{8}T\d{6}\.\d{3}Z\//;
 
-/** Barman's layout, and names that are close to ours. `ID/` stands for the folder of one of our backups. */
-const FOREIGN_NAMES = [
+const BARMAN_NAMES = [
   'base/20260105T020000/backup.info',
   'base/20260105T020000/data.tar.gz',
+  'wals/0000000100000000/000000010000000000000003.gz',
+];
+
+/** Names that are close to ours. `ID/` stands for the folder of one of our backups. */
+const SIMILAR_NAMES = [
   'base/20260106T020000/backup.json',
   'base/README',
   'ID/notes.txt',
   'ID/copy/backup.json',
   'ID/backup_manifest.old',
-  'wals/0000000100000000/000000010000000000000003.gz',
   'wal/00000001/000000010000000000000001',
   'wal/00000001/000000010000000000000001.partial.gz',
   'history/README',
@@ -65,7 +68,7 @@ export async function runScenario({ code, seed, steps, log }: ScenarioOptions): 
 
   const actions: Record<StorageEvent, () => unknown> = {
     foreign: () => {
-      for (const name of FOREIGN_NAMES) {
+      for (const name of [...BARMAN_NAMES, ...(flip() ? SIMILAR_NAMES : [])]) {
         const key = name.startsWith('ID/') ? pick(listFolders()) + name.slice(3) : `shop/${name}`;
         bucket.put(key, 'of somebody else');
         foreign.set(key, bucket.objects.get(key));
