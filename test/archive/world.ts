@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import type { ArchiveStatus, ClusterConfiguration, RecoveryTarget } from '@understudy/core/archive';
 import { cloneServer } from '@understudy/postgres/datadir';
 import type { ArchiverOptions } from '../../packages/archive/src/messages.ts';
+import type { BackupRecord } from '../../packages/archive/src/records.ts';
 import type { ImitatedBucket } from '../../packages/archive/test/imitated-bucket.ts';
 import { buildArchiverOptions } from '../../packages/archive/test/integration/archiver-fixture.ts';
 import { createKey, writeKeyFile } from '../../packages/archive/test/key-file.ts';
@@ -81,6 +82,15 @@ export class World {
     if (switchesWal) await sql(this.#primary, 'SELECT pg_switch_wal(); CHECKPOINT');
   }
 
+  async waitForReplay(): Promise<void> {
+    const query = 'SELECT count(*)::int AS rows FROM t';
+    await until('the replay', async () => (await sql(this.#replica!, query))[0]?.['rows'] === this.#rows.length);
+  }
+
+  async listBackups(): Promise<readonly BackupRecord[]> {
+    return await (await this.#code.Archive.openIfExists(await this.#openStorage()))!.listBackups();
+  }
+
   /** Promotes the replica, if there still is one. */
   async failOver(): Promise<void> {
     const replica = this.#replica;
@@ -149,9 +159,14 @@ export class World {
     ).finally(() => archiver.stop());
   }
 
-  /** Restores the moment, and throws unless it has the rows and the access rules of that time. */
-  async assertRestores(atMs: number | 'newest'): Promise<void> {
-    const recoveryTarget: RecoveryTarget = atMs === 'newest' ? { kind: atMs } : { kind: 'time', atMs, microseconds: 0 };
+  /** Restores the moment, or the backup that ended then. Throws unless it has that time's rows and access rules. */
+  async assertRestores(atMs: number | 'newest', backupId?: string): Promise<void> {
+    const recoveryTarget: RecoveryTarget =
+      atMs === 'newest'
+        ? { kind: atMs }
+        : backupId
+          ? { kind: 'backup', id: backupId, atMs }
+          : { kind: 'time', atMs, microseconds: 0 };
     const archive = await this.#code.Archive.openIfExists(await this.#openStorage());
     const result = await archive?.planRecovery(recoveryTarget);
     if (!archive || !result?.ok) throw new Error(`${atMs} has no plan: ${result?.ok === false && result.error.kind}`);

@@ -1,7 +1,7 @@
 // Streams a base backup from a server into the archive, in compressed chunks.
 
 import { type ArchivedBackup, collectSegments, formatBackupId } from '@understudy/core/archive';
-import { formatLsn, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
+import { formatLsn, type Lsn, maxLsn, PostgresError, parseLsn } from '@understudy/core/cluster';
 import { walSegmentStart } from '@understudy/core/wal';
 import { freeBuffer, markBufferFreeable } from '@understudy/os';
 import {
@@ -117,6 +117,18 @@ async function renewOlderObjects(archive: Archive, backup: ArchivedBackup, archi
   await archive.renewRecords(backup.timeline);
 }
 
+/**
+ * Returns how far a replica has replayed, or 0 on a primary. PostgreSQL ends a replica's backup at its minimum recovery
+ * point, which can lag behind the copied pages on a former primary that crashed and came back as a replica
+ * (PostgreSQL's commit 23323d2b25a, after 18.7). A restore to that end would be inconsistent.
+ */
+async function queryReplayLsn(connection: Connection): Promise<Lsn> {
+  const [rows] = await connection.query(
+    'SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn WHERE pg_catalog.pg_is_in_recovery()',
+  );
+  return parseLsn(rows?.[0]?.['lsn'] ?? '0/0');
+}
+
 async function queryClock(connection: Connection): Promise<number> {
   const [rows] = await connection.query(
     'SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now',
@@ -134,6 +146,7 @@ async function verifyBackup(
   const { digests, pieces, storedBytes } = await sink.end();
   const manifest = Buffer.concat(sink.manifest);
   assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
+  const replayLsn = await queryReplayLsn(connection);
   const endedAtMs = readClock?.() ?? (await queryClock(connection));
   const { timeline, startLsn, endLsn } = parseManifestWalRange(manifest);
   return {
@@ -141,7 +154,7 @@ async function verifyBackup(
     ...metadata,
     timeline,
     startLsn: formatLsn(startLsn),
-    endLsn: formatLsn(endLsn),
+    endLsn: formatLsn(maxLsn(endLsn, replayLsn)),
     endedAtMs,
     sequence: (await archive.findLastSequence()) + 1,
     bytes: sink.bytes,

@@ -225,12 +225,11 @@ async function restoreFromSource(
     };
     const recoverAndPromote = async (): Promise<string> => {
       if (stopLsn === null) return await recoverToEndOfWal();
-      if (recoveryTarget.kind === 'backup') return await recover(['recovery_target=immediate']);
       try {
         return await recover([`recovery_target_lsn=${formatLsn(stopLsn)}`, 'recovery_target_inclusive=off']);
       } catch (error) {
-        // The record that `findStopRecord` returned exists. An LSN from the user may be at the very end of the WAL.
-        if (recoveryTarget.kind !== 'lsn' || !endedBeforeTarget(error)) throw error;
+        // The record that `findStopRecord` returned exists. Any other LSN may be at the very end of the WAL.
+        if (recoveryTarget.kind === 'time' || !endedBeforeTarget(error)) throw error;
         if (source.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(source), { cause: error });
         return await recoverToEndOfWal();
       }

@@ -14,7 +14,7 @@ export type RecoveryTarget =
     }
   /** Replay all WAL before this LSN. */
   | { readonly kind: 'lsn'; readonly lsn: Lsn }
-  /** Replay until this base backup is consistent. `atMs` is when it began. */
+  /** Replay to the end of this base backup. `atMs` is when it began. */
   | { readonly kind: 'backup'; readonly id: string; readonly atMs: number };
 
 export type RecoveryTargetParseResult =
