@@ -11,6 +11,7 @@ import {
   type ArchivedHistory,
   type ArchivedPosition,
   type ArchiveListing,
+  backupLabelName,
   backupRecordName,
   type ClusterConfiguration,
   CONFIGURATION_PREFIX,
@@ -21,6 +22,7 @@ import {
   type InPlaceRestoreRecord,
   isManifestName,
   isOwnObjectName,
+  type NumberedBackup,
   parseBackupLabelName,
   parseConfigurationNames,
   parseWalObjectName,
@@ -40,7 +42,7 @@ import { freeBuffer, nullIfThrows } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { type ArchiveInventory, readBackupFolders, readInventory } from './inventory.ts';
-import { deriveOwnerFromWal, UNKNOWN_OWNER_ID } from './lost-owner.ts';
+import { deriveOwnerFromWal, readUnlessLost, UNKNOWN_OWNER_ID } from './lost-owner.ts';
 import { findOtherBackups } from './other-tools.ts';
 import {
   type ArchivedClusterIdentity,
@@ -52,6 +54,7 @@ import {
   positionFromJson,
   positionToJson,
   type TestRestoreRecord,
+  toArchivedBackup,
   toJson,
 } from './records.ts';
 import {
@@ -108,7 +111,7 @@ export class Archive {
    */
   static async openIfExists(storage: ArchiveStorage, atMs: number = Number.POSITIVE_INFINITY): Promise<Archive | null> {
     const first = await Archive.#open(storage);
-    const systemId = first && (await findSystemAt(storage, atMs));
+    const systemId = await findSystemAt(storage, atMs);
     if (systemId === null || systemId === first?.owner.systemId) return first;
     return await Archive.#open(storageOfSystem(storage, systemId), storage);
   }
@@ -120,18 +123,20 @@ export class Archive {
   static async beginSystem(storage: ArchiveStorage, owner: ArchivedClusterIdentity, sinceMs: number): Promise<void> {
     const first = await Archive.#open(storage);
     const name = periodObjectName(sinceMs, owner.systemId);
-    if (first?.owner.id !== owner.id || (await storage.read(name).catch(emptyIfUnreadable)) !== null) return;
-    if (first.owner.systemId !== owner.systemId)
+    const isOwn = first?.owner.id === owner.id || (await Archive.openIfExists(storage))?.owner.id === owner.id;
+    if (!isOwn || (await storage.read(name).catch(emptyIfUnreadable)) !== null) return;
+    if (first?.owner.systemId !== owner.systemId)
       await storageOfSystem(storage, owner.systemId).create(OWNER_FILE, toJson(owner));
     await storage.create(name, toJson({ since: new Date(sinceMs).toISOString() }));
   }
 
   static async #open(storage: ArchiveStorage, top: ArchiveStorage = storage): Promise<Archive | null> {
-    const content = await storage.read(OWNER_FILE);
-    const owner = content
-      ? parseRecord<ArchivedClusterIdentity>('owner', OWNER_FILE, content)
-      : await deriveOwnerFromWal(storage);
-    return owner && new Archive(storage, owner, top);
+    const intact = await readUnlessLost(storage, OWNER_FILE);
+    const derived = intact ? null : await deriveOwnerFromWal(storage);
+    if (derived !== null) return new Archive(storage, derived, top);
+    // If nothing can stand in for a record that is there but lost, this throws the reason.
+    const content = intact ?? (await storage.read(OWNER_FILE));
+    return content && new Archive(storage, parseRecord<ArchivedClusterIdentity>('owner', OWNER_FILE, content), top);
   }
 
   /**
@@ -177,14 +182,15 @@ export class Archive {
     return this.owner.id === clusterId || this.owner.id === UNKNOWN_OWNER_ID;
   }
 
-  /** Writes `archive.json` if it is missing. The caller must have checked that the archive is its server's past. */
+  /** Writes `archive.json` if it is lost. The caller must have checked that the archive is its server's past. */
   async restoreOwnerRecord(): Promise<void> {
-    if (this.owner.id !== UNKNOWN_OWNER_ID && (await this.storage.read(OWNER_FILE)) === null)
-      await this.storage.create(OWNER_FILE, toJson(this.owner));
+    if (this.owner.id !== UNKNOWN_OWNER_ID && (await readUnlessLost(this.storage, OWNER_FILE)) === null)
+      await this.storage.replace(OWNER_FILE, toJson(this.owner));
   }
 
+  /** Returns null if no WAL has been archived yet, or if the record is lost. The archiver then begins after a gap. */
   async readPosition(): Promise<ArchivedPosition | null> {
-    const content = await this.storage.read(POSITION_FILE);
+    const content = await readUnlessLost(this.storage, POSITION_FILE);
     return content === null ? null : positionFromJson(parseRecord<PositionJson>('position', POSITION_FILE, content));
   }
 
@@ -289,8 +295,8 @@ export class Archive {
   }
 
   /**
-   * Completes a backup by writing its manifest and its record. Throws `archive-missing` if a chunk of the backup is
-   * missing.
+   * Completes a backup by writing its manifest, its record and its label. Throws `archive-missing` if a chunk of the
+   * backup is missing.
    */
   async completeBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const listed = new Set(await listNames(this.storage, `base/${record.id}/`));
@@ -300,6 +306,12 @@ export class Archive {
     const compressed = await compressArchiveObject(manifest);
     await this.#createNew(`base/${record.id}/backup_manifest${compressed.extension}`, compressed.content);
     await this.#createNew(backupRecordName(record.id), toJson(record));
+    await this.putLabel(toArchivedBackup(record));
+  }
+
+  /** See `backupLabelName`. */
+  async putLabel(backup: NumberedBackup): Promise<void> {
+    await this.storage.replace(backupLabelName(backup), Buffer.alloc(0));
   }
 
   async readManifest(id: string): Promise<Buffer> {
@@ -342,7 +354,10 @@ export class Archive {
    */
   async removeBackup(id: string): Promise<void> {
     const names = await listNames(this.storage, `base/${id}/`);
-    const first = [...names.filter(parseBackupLabelName), ...names.filter(name => name === backupRecordName(id))];
+    const first = [
+      ...names.filter(parseBackupLabelName),
+      ...[standaloneMarkName(id), backupRecordName(id)].filter(name => names.includes(name)),
+    ];
     for (const name of first) await this.storage.remove(name);
     const rest = names.filter(name => !first.includes(name));
     await removeDespiteRefusals(rest.map(name => () => this.storage.remove(name)));
@@ -484,7 +499,8 @@ export class Archive {
  */
 function restrictToArchive(storage: ArchiveStorage): ArchiveStorage {
   const assertPresent = async (): Promise<null> => {
-    if (!(await storage.read(OWNER_FILE)) && !(await storage.read(POSITION_FILE))) throw archiveMissingError(storage);
+    if (!(await readUnlessLost(storage, OWNER_FILE)) && !(await storage.read(POSITION_FILE)))
+      throw archiveMissingError(storage);
     return null;
   };
   return wrapStorage(storage, {

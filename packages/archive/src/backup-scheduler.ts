@@ -99,12 +99,12 @@ export class BackupScheduler {
   summarize(position: ArchivedPosition): ArchiveSummary | null {
     const [assessment, inventory] = [this.#inventory.assess(position), this.#inventory.inventory];
     if (assessment === null || inventory === null) return null;
-    // A backup that the cleanup is about to delete is no longer promised.
-    const usable = this.#options.cleansUp ? assessment.kept : assessment.usable;
+    // An expired backup is no longer checked, and may be deleted at any time.
+    const { kept } = assessment;
     const { backups } = inventory.listing;
     const count = (state: BackupState): number =>
       inventory.entries.filter(each => each.trouble?.state === state).length;
-    const oldest = usable.find(({ endedAtMs }) => endedAtMs <= position.atMs) ?? usable.at(-1);
+    const oldest = kept.find(({ endedAtMs }) => endedAtMs <= position.atMs) ?? kept.at(-1);
     return {
       oldestAtMs: oldest?.endedAtMs ?? null,
       backups: backups.length,

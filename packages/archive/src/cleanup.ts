@@ -1,7 +1,6 @@
 // Deletes what has expired from an archive. An object that the storage refuses to delete does not hold up the others.
 
 import {
-  backupLabelName,
   type CleanupPlan,
   configurationObjectName,
   findExpiredConfigurations,
@@ -12,7 +11,7 @@ import type { Archive } from './archive.ts';
 import { removeDespiteRefusals } from './storage/storage.ts';
 
 /**
- * Carries out the plan until the signal aborts, and labels the backups that stay. Calls `onExpired` for each
+ * Carries out the plan until the signal aborts, and labels the backups of earlier releases. Calls `onExpired` for each
  * expired backup that it has deleted. Throws `ArchiveError`.
  */
 export async function cleanUpArchive(
@@ -30,14 +29,22 @@ export async function cleanUpArchive(
       : [];
   });
   const { storage } = archive;
+  const runEach =
+    <T>(items: readonly T[], step: (item: T) => Promise<void>) =>
+    () =>
+      removeDespiteRefusals(
+        items
+          .values()
+          .filter(() => !signal.aborted)
+          .map(item => () => step(item)),
+      );
   // Backups go before anything is written, because the storage may be full.
-  const steps = [
-    ...plan.abandoned.map(entry => () => archive.removeBackup(entry.id)),
-    ...plan.expired.map(entry => () => archive.removeBackup(entry.id).then(() => onExpired(entry))),
-    ...plan.newStandaloneBackups.map(backup => () => archive.markStandalone(backup.id)),
-    ...plan.wal.map(object => () => storage.remove(object.name)),
-    ...configurations.map(object => () => storage.remove(configurationObjectName(object))),
-    ...unlabelled.map(backup => () => storage.replace(backupLabelName(backup), Buffer.alloc(0))),
-  ];
-  await removeDespiteRefusals(steps.values().filter(() => !signal.aborted));
+  await removeDespiteRefusals([
+    runEach(plan.abandoned, ({ id }) => archive.removeBackup(id)),
+    runEach(plan.expired, entry => archive.removeBackup(entry.id).then(() => onExpired(entry))),
+    runEach(plan.newStandaloneBackups, ({ id }) => archive.markStandalone(id)),
+    runEach(plan.wal, ({ name }) => storage.remove(name)),
+    runEach(configurations, object => storage.remove(configurationObjectName(object))),
+    runEach(unlabelled, backup => archive.putLabel(backup)),
+  ]);
 }

@@ -63,9 +63,9 @@ export class InventoryCache {
       if (!isForced && cached && performance.now() < cached.validUntilMs && isDeepStrictEqual(inputs, cached.inputs))
         return null;
       const inventory = await archive.readInventory();
-      const { entries, listing, readableSinceLsn, objectCount } = inventory;
+      const { entries, listing, readableSinceLsn, brokenRestore, objectCount } = inventory;
       this.#cached = {
-        inventory: { entries, listing: { ...listing, wal: [] }, readableSinceLsn },
+        inventory: { entries, listing: { ...listing, wal: [] }, readableSinceLsn, readableWal: [], brokenRestore },
         windowIds: listWindowIds(inventory, this.#policy, Date.now()),
         inputs,
         validUntilMs:

@@ -34,6 +34,7 @@ import {
 import { writeIsolatedServerSettings } from '@understudy/postgres/datadir';
 import { runSingleUser } from '@understudy/postgres/instance';
 import type { Archive } from './archive.ts';
+import { ArchiveError, isObjectError } from './storage/storage.ts';
 
 /** The purpose of restored data. */
 export type RestorePurpose =
@@ -97,7 +98,14 @@ export async function readConfigurationRecord(
   const moment: RecoveryTarget = isInPlace ? { kind: 'newest' } : target;
   const newestSequence = (await archive.readPosition())?.configuration;
   const chosen = chooseConfiguration(await archive.listConfigurations(), newestSequence, moment, plan);
-  return chosen && { ...(await archive.readConfiguration(chosen.object)), mayBeOutdated: chosen.mayBeOutdated };
+  if (chosen === null) return null;
+  const configuration = await archive.readConfiguration(chosen.object).catch((error: unknown) => {
+    if (!isObjectError(error)) throw error;
+    // Earlier rules may admit clients that the cluster had locked out, so only the operator can choose them.
+    const advice = 'It has the access rules of that moment. To restore with the ones before it, remove that object';
+    throw new ArchiveError(error.code, `${error.message}. ${advice}`, { cause: error });
+  });
+  return { ...configuration, mayBeOutdated: chosen.mayBeOutdated };
 }
 
 /**

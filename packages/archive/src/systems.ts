@@ -2,18 +2,25 @@
 // a new system, whose WAL cannot continue the old one's. The first system's objects are at the top of the archive, and
 // those of each later one are in `systems/ID/`. An object in `periods/` says from when on a system was the cluster's.
 
-import { type ArchiveStorage, wrapStorage } from './storage/storage.ts';
+import { type ArchiveStorage, POSITION_FILE, wrapStorage } from './storage/storage.ts';
 
 const PERIOD_NAME = /^periods\/(\d+)-(\d+)$/;
 
 /** Returns the system that the cluster had at `atMs`, or null if no upgrade had happened by then. */
 export async function findSystemAt(storage: ArchiveStorage, atMs: number): Promise<string | null> {
-  const periods = (await storage.list('periods/'))
-    .flatMap(({ name }) => {
-      const [, sinceMs, systemId] = PERIOD_NAME.exec(name) ?? [];
-      return systemId === undefined ? [] : [{ sinceMs: Number(sinceMs), systemId }];
-    })
-    .filter(({ sinceMs }) => sinceMs <= atMs);
+  const [objects, folders] = await Promise.all([storage.list('periods/'), storage.listChildren('systems/')]);
+  const recorded = objects.flatMap(({ name }) => {
+    const [, sinceMs, systemId] = PERIOD_NAME.exec(name) ?? [];
+    return systemId === undefined ? [] : [{ sinceMs: Number(sinceMs), systemId }];
+  });
+  // Without this, the loss of a period's object would make the data from before the upgrade pass for the newest.
+  for (const systemId of folders.flatMap(folder => /^(\d{1,20})\/$/.exec(folder)?.[1] ?? [])) {
+    if (recorded.some(period => period.systemId === systemId)) continue;
+    // The identifier's upper half is the time of initdb in seconds (BootStrapXLOG in xlog.c).
+    if ((await storage.listChildren(`systems/${systemId}/`)).includes(POSITION_FILE))
+      recorded.push({ sinceMs: Number(BigInt(systemId) >> 32n) * 1000, systemId });
+  }
+  const periods = recorded.filter(({ sinceMs }) => sinceMs <= atMs);
   return periods.toSorted((a, b) => a.sinceMs - b.sinceMs).at(-1)?.systemId ?? null;
 }
 

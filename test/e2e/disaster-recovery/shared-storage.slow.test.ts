@@ -151,6 +151,8 @@ describe('an archive of an earlier release', () => {
         ),
       );
       const other = await prepare();
+      writeFileSync(join(other.parent, 'understudy.yaml'), `backups: { to: ${from} }`);
+      expect((await run(other, 'doctor'))[1]).not.toContain('can be written to');
       expect((await other.up('--backups-to', from)).code).not.toBe(0);
       expect(existsSync(join(from, 'archive.json'))).toBe(false);
     },

@@ -13,8 +13,8 @@ import {
   type ArchiveStorage,
   isOutageError,
   listNames,
+  nullIfUnreadable,
   OWNER_FILE,
-  POSITION_FILE,
   type RawStorage,
   renewObject,
   type StoredObject,
@@ -51,7 +51,7 @@ export class EncryptedStorage implements ArchiveStorage {
   readonly #keyFile: KeyFile;
   /** Keeps `addKeysToRecords` from bringing back a record that this process has just replaced or removed. */
   readonly #recordChanges = new SerialQueue();
-  /** The archive's ID in the label of `archive.json`, or else of the position. Null until one of them was read. */
+  /** The archive's ID in the label of `archive.json`, or else of the first object that was read. Null before that. */
   #archive: { readonly id: string } | null = null;
   /** Saves the key exchange when `archive.json` is read again, as it is before each write. */
   #lastOwnerRecord: { readonly stored: Buffer; readonly hints: string; readonly object: DecryptedObject } | null = null;
@@ -74,7 +74,7 @@ export class EncryptedStorage implements ArchiveStorage {
 
   async read(name: string): Promise<Buffer | null> {
     if (name === OWNER_FILE) return await this.#readOwnerRecord();
-    if (this.#archive === null) await this.#readOwnerRecord();
+    if (this.#archive === null) await this.#readOwnerRecord().catch(nullIfUnreadable);
     return (await this.#readEncrypted(name))?.content ?? null;
   }
 
@@ -129,11 +129,7 @@ export class EncryptedStorage implements ArchiveStorage {
     // An unusable key file is reported even before an archive is begun with it.
     const hints = (await this.#keyFile.readHints()).join();
     const stored = await this.#storage.read(OWNER_FILE);
-    if (stored === null) {
-      const position = await this.#storage.read(POSITION_FILE);
-      this.#archive = position && { id: (await this.#keyFile.decrypt(POSITION_FILE, position)).archiveId };
-      return null;
-    }
+    if (stored === null) return null;
     // A plain archive needs no key to make, so it may have been put in the place of the encrypted one.
     if (stored.toString('latin1', 0, 1) === '{')
       throw new ArchiveError(
@@ -149,10 +145,9 @@ export class EncryptedStorage implements ArchiveStorage {
   }
 
   async #readEncrypted(name: string): Promise<DecryptedObject | null> {
-    const archive = this.#archive;
     const stored = await this.#storage.read(name);
     const object = stored && (await this.#keyFile.decrypt(name, stored));
-    if (object === null || archive === null || archive.id === object.archiveId) return object;
+    if (object === null || (this.#archive ??= { id: object.archiveId }).id === object.archiveId) return object;
     throw new ArchiveError('archive-damaged', `${name} is from another archive than ${OWNER_FILE}`);
   }
 

@@ -71,14 +71,21 @@ export async function listNames(storage: ArchiveStorage, prefix: string): Promis
   return (await storage.list(prefix)).map(({ name }) => name);
 }
 
-/** Runs the removals in turn. Throws the first `archive-denied` at the end, and any other error at once. */
+/** This many refusals in a row mean that the right to delete is missing, and more attempts would delay a backup. */
+export const MAX_REFUSALS_IN_A_ROW = 50;
+
+/** Runs the removals in turn. Throws `archive-denied` at the end or after too many, and any other error at once. */
 export async function removeDespiteRefusals(removals: Iterable<() => Promise<void>>): Promise<void> {
   let refusal: ArchiveError | undefined;
+  let inARow = 0;
   for (const remove of removals)
-    await remove().catch((error: unknown) => {
-      if (!isRefusal(error)) throw error;
+    try {
+      await remove();
+      inARow = 0;
+    } catch (error) {
+      if (!isRefusal(error) || ++inARow === MAX_REFUSALS_IN_A_ROW) throw error;
       refusal ??= error;
-    });
+    }
   if (refusal) throw refusal;
 }
 

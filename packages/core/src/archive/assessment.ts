@@ -3,7 +3,6 @@
 import { formatLsn, maxLsn } from '../cluster/index.ts';
 import { isBackupUsable } from './backup-schedule.ts';
 import type { Inventory, InventoryEntry } from './inventory.ts';
-import { restoreRecordName } from './object-names.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
@@ -28,17 +27,15 @@ export interface BackupAssessment {
  * @param recorded May be newer than the inventory.
  */
 export function assessBackups(
-  { entries, listing, readableSinceLsn }: Inventory,
+  { entries, listing, readableSinceLsn, brokenRestore }: Inventory,
   windowIds: ReadonlySet<string>,
   recorded: ArchivedPosition,
 ): BackupAssessment {
   const position = { ...recorded, sinceLsn: maxLsn(recorded.sinceLsn, readableSinceLsn) };
   // The WAL of a backup that has just ended arrives within seconds.
   const intact = listing.backups.filter(({ trouble }) => trouble === undefined || trouble.state === 'unfinished');
-  const untimedRestore = listing.inPlaceRestores
-    .filter(({ atMs, timeline }) => atMs === null && timeline <= position.timeline)
-    .reduce((newest, { timeline }) => Math.max(newest, timeline), 0);
-  const usable = intact.filter(backup => isBackupUsable(backup, position) && backup.timeline >= untimedRestore);
+  const firstTimeline = brokenRestore?.timeline ?? 0;
+  const usable = intact.filter(backup => isBackupUsable(backup, position) && backup.timeline >= firstTimeline);
   const findLoss = ({ id, trouble, backup, isStandalone }: InventoryEntry): string | null => {
     // Cold storage is the operator's choice. If it leaves no usable backup, a new one is due anyway.
     if (trouble?.state === 'unfinished' || trouble?.state === 'cold') return null;
@@ -47,8 +44,8 @@ export function assessBackups(
     if (!windowIds.has(id) || (backup && !isBackupUsable(backup, { ...position, sinceLsn: 0n }))) return null;
     if (trouble) return trouble.why;
     if (usable.includes(backup!)) return null;
-    return backup!.timeline < untimedRestore
-      ? `${restoreRecordName(untimedRestore)} cannot be read`
+    return backup!.timeline < firstTimeline
+      ? brokenRestore!.why
       : `archived WAL before ${formatLsn(position.sinceLsn)} is missing or cannot be read`;
   };
   const losses = entries.map(entry => ({ id: entry.id, why: findLoss(entry) })).filter(({ why }) => why !== null);

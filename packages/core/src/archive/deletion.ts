@@ -71,11 +71,10 @@ export function planCleanup(inventory: Inventory, policy: RetentionPolicy, nowMs
 
 /** Returns why the retention window needs the backup, as a clause, or null if every moment stays restorable. */
 export function findObstacleToDeletion(
-  inventory: Inventory,
+  { listing, readableWal }: Inventory,
   { id, backup, trouble }: InventoryEntry,
   windowIds: ReadonlySet<string>,
 ): string | null {
-  const { listing } = inventory;
   const dependent = listing.backups.find(({ basedOn }) => basedOn === id);
   if (dependent) return `the incremental backup ${dependent.id} depends on it`;
   if (!windowIds.has(id) || trouble?.state === 'damaged' || (!backup && trouble?.state === 'unfinished')) return null;
@@ -83,9 +82,7 @@ export function findObstacleToDeletion(
   const leadsToItsEnd = (earlier: ArchivedBackup): boolean => {
     if (earlier.trouble || !windowIds.has(earlier.id) || earlier.endLsn > backup.endLsn) return false;
     if (!isBackupOnTimelineHistory(listing, earlier, backup.timeline)) return false;
-    // WAL that is listed but cannot be read is a gap too.
-    if (earlier.startLsn < inventory.readableSinceLsn && backup.startLsn >= inventory.readableSinceLsn) return false;
-    const source = collectSegments(listing, earlier, backup.timeline);
+    const source = collectSegments({ ...listing, wal: readableWal }, earlier, backup.timeline);
     return source.segments.length > 0 && findWalEnd(source) >= backup.endLsn;
   };
   return listing.backups.slice(0, listing.backups.indexOf(backup)).findLast(leadsToItsEnd)

@@ -9,9 +9,19 @@ import {
   isManifestName,
   type NumberedBackup,
   parseBackupLabelName,
+  restoreRecordName,
   standaloneMarkName,
 } from './object-names.ts';
-import { type ArchivedBackup, type ArchiveListing, type BackupTrouble, collectOwnSegments } from './recovery-plan.ts';
+import {
+  type ArchivedBackup,
+  type ArchiveListing,
+  type BackupTrouble,
+  collectOwnSegments,
+  collectSegments,
+  findWalEnd,
+  isBackupOnTimelineHistory,
+  listTimelines,
+} from './recovery-plan.ts';
 import type { ArchivedHistory } from './same-history.ts';
 import type { WalArchiveObject } from './wal-names.ts';
 
@@ -55,6 +65,10 @@ export interface Inventory {
   readonly listing: ArchiveListing;
   /** From this LSN on, the WAL can be read up to the archive's position. */
   readonly readableSinceLsn: Lsn;
+  /** The WAL of the listing that is not known to be unreadable. */
+  readonly readableWal: readonly WalArchiveObject[];
+  /** The last in-place restore before which some moments cannot be restored, with the reason as a clause. */
+  readonly brokenRestore: { readonly timeline: number; readonly why: string } | null;
 }
 
 /** If several apply, the one that is hardest to remedy counts. */
@@ -86,13 +100,37 @@ export function takeInventory(survey: ArchiveSurvey): Inventory {
     entries.flatMap(entry => (entry.isStandalone === isStandalone && entry.backup) || []);
   const { position, wal, segmentBytes } = survey;
   const readableWal = wal.filter(({ name }) => !faults.has(name));
-  return {
-    entries,
-    listing: { ...contents, backups: select(false), standaloneBackups: select(true) },
-    readableSinceLsn: position
-      ? maxLsn(position.sinceLsn, findIntactWalStart(readableWal, position, segmentBytes))
-      : 0n,
-  };
+  const listing = { ...contents, backups: select(false), standaloneBackups: select(true) };
+  const readableSinceLsn = position
+    ? maxLsn(position.sinceLsn, findIntactWalStart(readableWal, position, segmentBytes))
+    : 0n;
+  const brokenRestore = findBrokenRestore(listing, readableWal, readableSinceLsn);
+  return { entries, listing, readableSinceLsn, readableWal, brokenRestore };
+}
+
+/** The moments before an in-place restore need its record, and the WAL of the history that it has abandoned. */
+function findBrokenRestore(
+  listing: ArchiveListing,
+  readableWal: readonly WalArchiveObject[],
+  sinceLsn: Lsn,
+): Inventory['brokenRestore'] {
+  const restores = listing.inPlaceRestores.filter(({ timeline }) => timeline <= (listing.position?.timeline ?? 0));
+  for (const { timeline, atMs } of restores.sort((a, b) => b.timeline - a.timeline)) {
+    if (atMs === null) return { timeline, why: `${restoreRecordName(timeline)} cannot be read` };
+    const abandoned = Math.max(...listTimelines(listing).filter(each => each < timeline));
+    const backup = listing.backups.find(
+      each => !each.trouble && each.startLsn >= sinceLsn && isBackupOnTimelineHistory(listing, each, abandoned),
+    );
+    if (backup === undefined) continue;
+    const listed = collectSegments(listing, backup, abandoned);
+    const readable = collectSegments({ ...listing, wal: readableWal }, backup, abandoned);
+    if (listed.endsAtGap || readable.segments.length === 0 || findWalEnd(readable) < findWalEnd(listed))
+      return {
+        timeline,
+        why: `WAL from before the restore that began timeline ${timeline} is missing or cannot be read`,
+      };
+  }
+  return null;
 }
 
 function compareEntries(a: InventoryEntry, b: InventoryEntry): number {
@@ -122,8 +160,9 @@ function findCause(
 ): BackupTrouble | null {
   const listed = new Set(names);
   const recordName = backupRecordName(id);
-  // The label is written after the record and deleted before it.
-  if (backup === null && !listed.has(recordName)) return { state: 'unfinished', why: 'it has no backup.json' };
+  // The label and the mark are written after the record. An interrupted deletion leaves neither beside a manifest.
+  const wasComplete = backup !== null || (listed.has(standaloneMarkName(id)) && names.some(isManifestName));
+  if (!wasComplete && !listed.has(recordName)) return { state: 'unfinished', why: 'it has no backup.json' };
   const needed = [recordName, ...(record?.pieces ?? [])];
   const missing = needed.find(name => !listed.has(name));
   if (missing !== undefined) return { state: 'damaged', why: `${missing} is missing` };

@@ -148,18 +148,25 @@ function listLongRetentions(listing: RetentionListing, policy: RetentionPolicy, 
     (backup.basedOn === undefined &&
       backup.trouble?.state !== 'damaged' &&
       collectOwnSegments(listing, backup) !== null);
+  // A backup that is in doubt stays beside the first sound one of its period, and replaces no earlier one.
+  const isSound = ({ trouble }: ArchivedBackup): boolean => trouble === undefined || trouble.state === 'cold';
   return RETENTION_PERIODS.flatMap(reason => {
     const count = policy.periodCounts?.[reason] ?? 0;
     if (count === 0) return [];
     const byPeriod = new Map<number, ArchivedBackup>();
+    const candidates: ArchivedBackup[] = [];
     for (const backup of [...standaloneBackups, ...backups]) {
       const number = getPeriodNumber(reason, backup.endedAtMs);
-      if (!byPeriod.has(number) && isEligible(backup)) byPeriod.set(number, backup);
+      const earlier = byPeriod.get(number);
+      if (!isEligible(backup) || (earlier && (isSound(earlier) || !isSound(backup)))) continue;
+      byPeriod.set(number, backup);
+      candidates.push(backup);
     }
-    const firsts = [...byPeriod.values()].sort((a, b) => a.endedAtMs - b.endedAtMs);
+    const firsts = candidates.sort((a, b) => a.endedAtMs - b.endedAtMs);
     const current = getPeriodNumber(reason, nowMs);
     return firsts.flatMap((backup, i) => {
-      const later = firsts.slice(i + 1).filter(({ endedAtMs }) => endedAtMs <= nowMs);
+      const sameAs = byPeriod.get(getPeriodNumber(reason, backup.endedAtMs));
+      const later = firsts.slice(i + 1).filter(each => each.endedAtMs <= nowMs && isSound(each) && each !== sameAs);
       if (later.filter(each => !inWindow.has(each)).length >= count) return [];
       const nextPeriod = Math.max(
         current + Number(byPeriod.has(current)),

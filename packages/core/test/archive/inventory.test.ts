@@ -109,6 +109,12 @@ describe('the state of a backup', () => {
     expect(troubled).toMatchObject([{ id: idOf(2), trouble: { state, why: expect.stringContaining(idOf(2)) } }]);
   });
 
+  it('is damaged, and not abandoned, if a monthly backup of an earlier release has lost its record', () => {
+    const inventory = inventoryOf({ missing: [nameOf(1, 'backup.json')], labels: false, standalone: [1] });
+    expect(inventory.entries.at(-1)).toMatchObject({ id: idOf(1), trouble: { state: 'damaged' } });
+    expect(planCleanup(inventory, keep(9), NOW_MS)).toMatchObject({ abandoned: [], expired: [] });
+  });
+
   it('is unfinished, but no loss, until its WAL has arrived', () => {
     const position = { ...POSITION, lsn: 8n * SEGMENT };
     const change = { missing: [ownWal(4), walAfter(4)], survey: { position } };
@@ -167,6 +173,25 @@ describe('the restorable window', () => {
     expect([plan(3.5), plan(4.2)]).toMatchObject([{ error: { kind: 'restore-untimed' } }, { ok: true }]);
   });
 
+  it('begins after a restore if the history that it abandoned has a gap', () => {
+    const history = [{ timeline: 1, endLsn: 3n * SEGMENT }];
+    const position = { ...POSITION, timeline: 11, history };
+    const later = WAL.slice(1).map(each => ({ ...each, timeline: 11, name: `${each.name}.11` }));
+    const assessWith = (wal: typeof WAL, faults: Case['faults'] = {}) => {
+      const survey = {
+        position,
+        wal: [...wal, ...later],
+        histories: new Map([[11, history]]),
+        inPlaceRestores: [{ timeline: 11, atMs: 3.5 * DAY_MS }],
+      };
+      return assess({ survey, faults, records: { 4: { timeline: 11 } } }, keep(9), position as typeof POSITION);
+    };
+    expect(assessWith(WAL)).toEqual({ usable: [1, 4], loss: null });
+    const broken = { usable: [4], loss: expect.stringContaining('before the restore') };
+    expect(assessWith(WAL.filter(({ name }) => name !== walAfter(2)))).toEqual(broken);
+    expect(assessWith(WAL, { [walAfter(4)]: 'damaged' })).toEqual(broken);
+  });
+
   it('is restored from a usable full backup before any other', () => {
     const { listing } = inventoryOf({ faults: { [ownWal(4)]: 'cold' }, records: { 3: { basedOn: idOf(2) } } });
     const result = planRecovery(listing, { kind: 'newest' });
@@ -196,6 +221,16 @@ describe('the cleanup', () => {
     expect(plan.wal.map(({ name }) => name)).toEqual([walAfter(1), ownWal(2), walAfter(2)]);
   });
 
+  it('lets a backup that is in doubt replace no usable one of a period', () => {
+    expect(expiredDays({}, monthly)).toEqual([2]);
+    expect(expiredDays({ faults: { [ownWal(1)]: 'key-missing' } }, monthly)).toEqual([]);
+    const months = { 1: { endedAtMs: -60 * DAY_MS }, 2: { endedAtMs: -30 * DAY_MS } };
+    expect(expiredDays({ standalone: [1, 2], records: months }, monthly)).toEqual([1]);
+    expect(expiredDays({ standalone: [1, 2], records: months, survey: { damagedIds: [idOf(2)] } }, monthly)).toEqual(
+      [],
+    );
+  });
+
   it('keeps a backup of an earlier release that it cannot read, and its WAL, if that may be a monthly one', () => {
     const change = { faults: coldRecords(1), labels: false };
     expect(expiredDays(change, keep(1))).toEqual([2, 1]);
@@ -217,6 +252,7 @@ describe('a deletion by hand', () => {
     ['the last one before the window', [3], {}, 1],
     ['the first after a gap', [1, 3], { missing: [walAfter(2)] }, 9],
     ['the first after cold WAL', [1, 3], { faults: { [walAfter(2)]: 'cold' } }, 9],
+    ['each between damaged WAL', [1, 2, 3], { faults: { [walAfter(1)]: 'damaged', [walAfter(2)]: 'damaged' } }, 9],
     ['a cold one, and the first usable one', [1, 2], { faults: { [nameOf(1, 'backup.json')]: 'cold' } }, 9],
     ['the first that is not damaged', [2], { survey: { damagedIds: [idOf(1)] } }, 9],
     ['the full backup of an incremental one', [1, 2], { records: { 3: { basedOn: idOf(2) } } }, 9],

@@ -102,10 +102,13 @@ export function foreignArchiveError(address: string, owner: string, form: Cluste
  * Returns the name of the cluster whose archive is at this place, unless that is the given cluster. Throws
  * `archive-occupied` if the place has other backups instead, `archive-key` if the key file cannot be used for it, and
  * `archive-unusable` if the place cannot be read.
+ *
+ * @param systemId That of an existing cluster, by which it recognizes an archive that has lost its `archive.json`.
  */
 export async function findOtherArchiveOwner(
   archive: ArchiveSpec | undefined,
   stallTimeoutMs: number = OWNER_CHECK_STALL_TIMEOUT_MS,
+  systemId: string | null = null,
 ): Promise<string | null> {
   if (!archive?.to) return null;
   const { to: path, keyFile = null } = archive;
@@ -118,7 +121,8 @@ export async function findOtherArchiveOwner(
     });
   if (typeof found === 'string')
     throw new UnderstudyError('archive-occupied', { path: path.replace(/\?.*/s, ''), tool: found });
-  return found && found.owner.id !== archive.id ? found.owner.cluster : null;
+  const isOwn = found?.owner.id === archive.id || (found?.mayBelongTo(archive.id) && found.owner.systemId === systemId);
+  return found && !isOwn ? found.owner.cluster : null;
 }
 
 /**
@@ -128,8 +132,9 @@ export async function findOtherArchiveOwner(
 export async function assertArchiveNotOwnedByOtherCluster(
   archive: ArchiveSpec | undefined,
   form: ClusterForm = 'one-machine',
+  systemId: string | null = null,
 ): Promise<string | null> {
-  const owner = await findOtherArchiveOwner(archive).catch((error: UnderstudyError) => error);
+  const owner = await findOtherArchiveOwner(archive, undefined, systemId).catch((error: UnderstudyError) => error);
   if (owner === null) return null;
   if (typeof owner === 'string') throw foreignArchiveError(archive!.to!, owner, form);
   if (owner.code !== 'archive-unusable') throw owner;

@@ -127,7 +127,10 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
 /** A plan knows nothing of a backup whose record cannot be read. Returns the trouble of one that it may lack. */
 async function findTroubleOfPlan(archive: Archive, error: RecoveryPlanError): Promise<string | undefined> {
   if (error.kind !== 'empty' && !('id' in error)) return undefined;
-  const { entries } = await archive.readInventory();
+  const { entries, listing } = await archive.readInventory();
+  const usable = entries.findLast(({ trouble }) => trouble === null);
+  if (listing.position === null && usable)
+    return `position.json is missing or damaged, so only a backup's own moment can be restored: give ${usable.id} as the time`;
   const isMeant = (id: string): boolean => error.kind === 'empty' || id === error.id;
   return entries.findLast(({ id, backup, trouble }) => !backup && trouble?.state !== 'unfinished' && isMeant(id))
     ?.trouble?.why;

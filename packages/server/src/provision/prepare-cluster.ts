@@ -434,7 +434,7 @@ async function applySettingsToState(
     const why = `must be given again, because the address that the cluster has stored ${address.reason}`;
     throw new UnderstudyError('bad-option', { option: '--backups-to', why, command: 'up' });
   }
-  if (archive !== state.archive) await assertArchiveNotOwnedByOtherCluster(archive);
+  if (archive !== state.archive) await assertArchiveNotOwnedByOtherCluster(archive, 'one-machine', state.systemId);
   const next = {
     ...withMemberPorts(state, ports),
     durability,

@@ -1,5 +1,6 @@
 // The `doctor` check of the WAL archive's storage.
 
+import { randomUUID } from 'node:crypto';
 import { ArchiveError, probeArchiveStorage } from '@understudy/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { existsSync } from '@understudy/os/fs';
@@ -22,7 +23,7 @@ export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, clus
     const keyFile = resolveKeyFile(stored, loadedSettings.settings.backups.keyFile);
     const owner = existsSync(cluster.paths.marker)
       ? null
-      : await findOtherArchiveOwner({ id: '', to: archiveLocation, ...(keyFile && { keyFile }) });
+      : await findOtherArchiveOwner({ id: randomUUID(), to: archiveLocation, ...(keyFile && { keyFile }) });
     if (owner !== null)
       return failedResult(
         'archive',

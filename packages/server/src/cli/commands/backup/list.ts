@@ -83,8 +83,8 @@ async function listBackups(archive: Archive, location: BackupLocation): Promise<
   const retentions = policy && listRetentions(listing, policy, Date.now());
   const { displayName } = archive.storage;
   return entries.map(({ id, trouble, backup, isStandalone }): Entry => {
-    // A single backup is unfinished until it has a position.
-    const record = listing.position && records.get(id);
+    // A single backup gets its position last.
+    const record = listing.position === null && trouble ? undefined : records.get(id);
     const kept = backup && retentions?.flatMap(({ backup: each, ...rest }) => (each.id === id ? rest : []));
     return {
       atMs: backup?.endedAtMs ?? (getBackupStartMs(id) || 0),
