@@ -87,7 +87,8 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
     throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error), ...lastFailure }, { cause: error });
   });
   const text = `${path}\n${formatBytes(record.bytes)} in ${record.files} files of PostgreSQL ${record.serverVersion}, every file checked.\n`;
-  context.terminal.out(options.json ? `${JSON.stringify(toListedBackup(path, cluster, record))}\n` : text);
+  const listed = { ...toListedBackup(path, cluster, record), state: 'usable' };
+  context.terminal.out(options.json ? `${JSON.stringify(listed)}\n` : text);
   return EXIT_CODES.ok;
 }
 
