@@ -54,7 +54,11 @@ describe.runIf(hasSystemWith('age', 'age-keygen', 'zstd', 'postgresql-15'))('enc
     const refusal = await cluster.up('--backups-key-file', 'backups.key');
     expect(refusal.stdout + refusal.stderr).toContain('the archive is not encrypted');
     expectSuccess(await cluster.up('--backups-to', 'archive', '--backups-key-file', 'backups.key'));
-    await succeed('backup', 'verify', 'plain');
+    expect(await cluster.command('backup', 'verify', 'plain')).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining('the archive is not encrypted'),
+    });
+    await succeed('backup', 'verify', 'plain', '--backups-key-file', 'none');
   });
 
   it('go on after a start that does not repeat the setting, and include single backups', async () => {
