@@ -221,14 +221,15 @@ export class Archiver {
     const archivedPosition = history.position;
     if (sequenceFile !== null) await assertIsArchiveWriter(archive, archivedPosition, sequenceFile);
     await assertArchiveIsServersPast(archive, history, serverWal, endpoint, signal);
-    await archive.restoreOwnerRecord();
     this.#expectedPosition = archivedPosition;
-    if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
     const beforeFlush = (): Promise<void> => this.#assertPositionUnchanged(archive);
     const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> =>
       this.#recordProgress(archive, position, serverLsn);
     const restoredTimelines = history.inPlaceRestores.map(({ timeline }) => timeline);
     try {
+      // These writes can find the storage full as well, and would then fail again in each attempt.
+      await archive.restoreOwnerRecord();
+      if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
       await archiveWal({
         archive,
         endpoint,
