@@ -60,6 +60,11 @@ const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is
 /** With a client certificate, etcd takes a request without a token for one of a user without a name. */
 const NO_LOGIN_ERROR = /permission denied|user name not found|user not found/;
 
+/** A learner refuses most requests. Since 3.6 it uses a code that is otherwise final (api/v3rpc/rpctypes/error.go). */
+const LEARNER_ERROR = /not supported for learner/;
+/** A read also asks the next node when it has had no answer for this long. */
+const HEDGE_AFTER_MS = 50;
+
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
 /**
  * The path of the login request. This request gets extra time, because etcd checks the password with bcrypt, which is
@@ -155,19 +160,56 @@ export class EtcdGateway {
 
   /** Sends a request, trying each node at most once (twice if a new login is needed). Throws `EtcdError`. */
   async call<Result>(path: string, body: object): Promise<Result> {
-    let lastError: EtcdError = new EtcdError('unreachable', 'etcd has no endpoints');
-    for (const endpoint of this.#endpoints) {
-      try {
-        return (await this.#withAuthToken(endpoint, token => this.#post(endpoint, path, body, token))) as Result;
-      } catch (error) {
-        const failure = error as EtcdError;
-        if (failure.kind === 'refused') throw failure;
-        // A node's own explanation says more than a failed connection to another node.
-        if (failure.status !== null || lastError.status === null) lastError = failure;
-        this.deprioritize(endpoint);
-      }
-    }
-    throw lastError;
+    return await this.#send(path, body, null);
+  }
+
+  /**
+   * Like `call`, for a request that changes nothing. It asks the next node as soon as one is late, so that a lost
+   * machine does not delay it, and the first answer counts.
+   */
+  async read<Result>(path: string, body: object): Promise<Result> {
+    return await this.#send(path, body, HEDGE_AFTER_MS);
+  }
+
+  #send<Result>(path: string, body: object, hedgeAfterMs: number | null): Promise<Result> {
+    const { promise, resolve, reject } = Promise.withResolvers<Result>();
+    const untried = [...this.#endpoints];
+    let lastError = new EtcdError('unreachable', 'etcd has no endpoints');
+    let [pending, isSettled] = [0, false];
+    let timer: NodeJS.Timeout | undefined;
+    const settle = (): void => {
+      isSettled = true;
+      clearTimeout(timer);
+    };
+    const tryNext = (): void => {
+      clearTimeout(timer);
+      const endpoint = untried.shift();
+      if (endpoint === undefined) return pending === 0 ? reject(lastError) : undefined;
+      pending += 1;
+      if (hedgeAfterMs !== null) timer = setTimeout(tryNext, hedgeAfterMs);
+      this.#withAuthToken(endpoint, token => this.#post<Result>(endpoint, path, body, token)).then(
+        result => {
+          // The node has overtaken one that is late.
+          if (!isSettled && pending > 1)
+            this.#endpoints = [endpoint, ...this.#endpoints.filter(other => other !== endpoint)];
+          settle();
+          resolve(result);
+        },
+        (failure: EtcdError) => {
+          pending -= 1;
+          if (failure.kind === 'refused') {
+            settle();
+            return reject(failure);
+          }
+          // A node's own explanation says more than a failed connection to another node.
+          if (failure.status !== null || lastError.status === null) lastError = failure;
+          this.deprioritize(endpoint);
+          if (!isSettled) tryNext();
+        },
+      );
+    };
+    tryNext();
+    return promise;
   }
 
   /** True if a request has needed a login, which shows that etcd's authentication is on. */
@@ -209,10 +251,12 @@ export class EtcdGateway {
     const check = async ({ name, clientURLs = [] }: Member): Promise<[string, string][]> => {
       const url = clientURLs.find(each => this.#endpoints.includes(each));
       if (url === undefined) return [];
-      const why = await this.#post<{ leader?: string }>(url, 'maintenance/status', {}, this.#token).then(
+      const why = await this.#withAuthToken(url, token =>
+        this.#post<{ leader?: string }>(url, 'maintenance/status', {}, token),
+      ).then(
         ({ leader = '0' }) => (leader === '0' ? `${url} has no leader` : null),
-        // A node that refuses the request for lack of a permission is working.
-        (error: EtcdError) => (error.kind === 'refused' ? null : error.message),
+        // A node that refuses the request for lack of a permission, or as a learner, is working.
+        (error: EtcdError) => (error.kind === 'refused' || LEARNER_ERROR.test(error.message) ? null : error.message),
       );
       if (why === null) this.#reached.add(url);
       return why !== null && (this.#reached.has(url) || this.#options.endpoints.includes(url))
@@ -392,7 +436,7 @@ function parseResponse(endpoint: string, httpStatus: number, text: string): unkn
   const message = parsed.message ?? parsed.error ?? `HTTP status ${httpStatus}`;
   const status = parsed.code ?? null;
   throw new EtcdError(
-    status !== null && NON_RETRYABLE_CODES.has(status) ? 'refused' : 'unreachable',
+    status !== null && NON_RETRYABLE_CODES.has(status) && !LEARNER_ERROR.test(message) ? 'refused' : 'unreachable',
     `${endpoint}: ${message}`,
     status,
   );

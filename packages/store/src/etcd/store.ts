@@ -209,7 +209,7 @@ export class EtcdStore implements Store {
   }
 
   async read(): Promise<VersionedState> {
-    const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
+    const { kvs } = await this.#gateway.read<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
     const versioned = kvs?.[0] ? this.#keyCache.decodeState(kvs[0]) : null;
     this.#requireNoRollback();
     if (!versioned) throw new Error('the state of the cluster is gone from the store');
