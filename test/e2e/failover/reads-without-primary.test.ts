@@ -87,6 +87,24 @@ afterEach(async () => {
 });
 afterAll(() => cluster.destroy());
 
+test('G20: a read keeps its floor while late replicas follow a primary that only the router has lost', async () => {
+  const [direct, reader] = [await connectToPrimary(), await connect()];
+  await read(reader);
+  await run('test', 'lag', '2s');
+  const routers = await direct.query("SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router'");
+  freezeProcesses([primaryOf(status).postmasterPid!, ...routers.rows.map(({ pid }) => pid)]);
+  await write(direct);
+  const acknowledgedId = lastId;
+  let isAnswered = false;
+  const answer = read(reader)
+    .catch(error => error.code)
+    .finally(() => (isAnswered = true));
+  await until('the answer', async () => (await write(direct)) && isAnswered);
+  thawAll();
+  await run('test', 'lag', '0');
+  expect(await answer).toBeGreaterThanOrEqual(acknowledgedId);
+});
+
 describe('while the primary is frozen', () => {
   test('G20: reads and logins go on, and see every commit, also in a database that is new to the router', async () => {
     const [direct, reader] = [await connectToPrimary(), await connect()];

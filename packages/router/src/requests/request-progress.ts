@@ -297,6 +297,11 @@ class Progress {
     this.readWait = null;
   }
 
+  /** Gives the read its whole time to wait again, for the same floor. */
+  restartWait(): void {
+    this.readWait &&= new ReadWait(this.readWait.barrier);
+  }
+
   /** Returns true the first time, because a request waits for the catalog only once. */
   claimCatalogWait(): boolean {
     const isFirst = !this.#hasWaitedForCatalog;

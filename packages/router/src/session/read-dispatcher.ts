@@ -272,8 +272,10 @@ export class ReadDispatcher {
     if (kind === 'hold') {
       // Followers would begin their own hold only after this one.
       this.#sharedReader.abandon();
-      // The hold must not use up the wait for a fresh replica.
-      request.progress.restartRead();
+      // The hold must not use up the wait for a fresh replica. Late replicas would never reach a floor that kept
+      // rising.
+      if (hasQuorum) request.progress.restartWait();
+      else request.progress.restartRead();
       return this.#waiter.blockOn(this.#waiter.waitForTopology(request, hasQuorum ? OUTAGE_RETRY_MS : undefined));
     }
     responder.fail(request, this.#createRouteError(reason));
