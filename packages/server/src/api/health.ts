@@ -18,6 +18,7 @@ export const HEALTH_CHECKS = {
   sync: 'synchronous',
   quorum: 'synchronous',
   'read-only-sync': 'read-only-sync',
+  'read-only-synchronous': 'read-only-sync',
   'read-only-quorum': 'read-only-sync',
   asynchronous: 'asynchronous',
   async: 'asynchronous',

@@ -597,7 +597,7 @@ test('G14: no part of the status says that writes work while the transaction IDs
   expect(alarms.flatMap(({ message }) => message.match(/Writes \w+/) ?? [])).toEqual(['Writes fail']);
 });
 
-test.each(['read-only-sync', 'read-only-quorum'] as const)(
+test.each(['read-only-sync', 'read-only-synchronous', 'read-only-quorum'] as const)(
   '/%s passes the primary and the synchronous standbys',
   path => {
     const status = statusOf({ state: { rule: { ...RULE, cohort: ['n2'] } } });

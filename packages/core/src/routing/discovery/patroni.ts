@@ -3,6 +3,8 @@
 import { type Address, formatAddress, parseAddress } from '../address.ts';
 
 const PATRONI_PORT = 8008;
+/** Patroni 5 lists the member that holds the leader's lock as `promoted` until its promotion has ended. */
+const LEADER_ROLES: ReadonlySet<unknown> = new Set(['leader', 'promoted']);
 
 export interface MemberAddress extends Address {
   readonly isLeader?: boolean;
@@ -32,10 +34,14 @@ export function parsePatroniMembers(response: unknown, previous: readonly Member
   if (!Array.isArray(members)) return [];
   const listed = members.flatMap(({ host, port, role, tags }) =>
     typeof host === 'string' && Number.isInteger(Number(port))
-      ? [{ host, port: Number(port), isLeader: role === 'leader', withoutReads: Boolean(tags?.noloadbalance) }]
+      ? [{ host, port: Number(port), isLeader: LEADER_ROLES.has(role), withoutReads: Boolean(tags?.noloadbalance) }]
       : [],
   );
-  if (listed.length === 0 || (!pause && members.some(({ role }) => String(role).endsWith('leader')))) return listed;
+  if (
+    listed.length === 0 ||
+    (!pause && members.some(({ role }) => LEADER_ROLES.has(role) || role === 'standby_leader'))
+  )
+    return listed;
   const missing = previous.filter(each => !listed.map(formatAddress).includes(formatAddress(each)));
   return [...listed, ...missing.map(each => ({ ...each, isLeader: false }))];
 }

@@ -430,6 +430,7 @@ describe('addresses', () => {
     ['leader', true, 2],
     ['replica', false, 2],
     ['leader', false, 1],
+    ['promoted', false, 1],
   ])('with a %s left and pause %s, Patroni has %i members', (role, pause, count) => {
     expect(
       parsePatroniMembers({ members: [{ host: 'b', port: 1, role }], pause }, [{ host: 'a', port: 1 }]),
