@@ -25,7 +25,7 @@ import {
   StatementRefused,
 } from '@understudy/router';
 
-/** The limit for each of the two steps. */
+/** The limit for one request of either step. */
 const STEP_TIMEOUT_MS = 500;
 /** The connections to the members are closed when there has been no quorum read for this long. */
 const IDLE_TIMEOUT_MS = 5_000;
@@ -67,7 +67,8 @@ export class QuorumReader {
     const knownObstacle = findQuorumReadObstacle(known, getReport);
     if (knownObstacle !== null) return { obstacle: knownObstacle };
     (this.#idleTimer ??= setTimeout(() => this.end(), IDLE_TIMEOUT_MS).unref()).refresh();
-    const current = await raceTimeout(this.#readStore(), STEP_TIMEOUT_MS).catch(() => null);
+    // The read may first have to wait for one that another caller has begun.
+    const current = await raceTimeout(this.#readStore(), 2 * STEP_TIMEOUT_MS).catch(() => null);
     if (current === null) return { obstacle: 'the store does not answer' };
     const obstacle = findQuorumReadObstacle(current.state, getReport);
     return obstacle === null ? await this.#askCohort(current.state, getReport) : { obstacle };
