@@ -42,6 +42,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
 /** Returns a valid value that is not the default. */
 function chooseValue(key: SettingKey): string {
   const { type, default: value } = SETTINGS[key];
+  if (type === 'boolean') return String(!value);
   if (typeof type === 'string') return SAMPLES[type] ?? 'other';
   return (
     SAMPLES[key] ?? ('min' in type ? String(Math.max(Number(value), type.min) + 1) : type.find(each => each !== value)!)
