@@ -367,6 +367,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -376,6 +377,7 @@ spec:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -475,6 +477,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -483,6 +486,7 @@ spec:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -510,6 +514,8 @@ spec:
             - |
               data=/var/lib/postgresql/etcd state=existing
               [ -d $data/member/wal ] || state=`understudy machine chart-task --task '{"endpoints":["https://understudy-etcd-0:2379","https://understudy-etcd-1:2379","https://understudy-etcd-2:2379"],"kind":"etcd","name":"$(POD)","passwordFile":"etcd-root.password","peerUrl":"https://$(POD):2380","tls":{"ca":"ca.crt","cert":"tls.crt","key":"tls.key"}}'`
+              skip_san=peer-skip-client-san-verification
+              etcd --$skip_san --version >/dev/null 2>&1 || skip_san=experimental-$skip_san
               exec etcd --name $POD --data-dir $data --logger zap --log-level warn \
                 --initial-cluster understudy-etcd-0=https://understudy-etcd-0:2380,understudy-etcd-1=https://understudy-etcd-1:2380,understudy-etcd-2=https://understudy-etcd-2:2380 \
                 --initial-cluster-state $state --initial-cluster-token understudy \
@@ -519,7 +525,7 @@ spec:
                 --client-cert-auth --trusted-ca-file ca.crt --cert-file tls.crt --key-file tls.key \
                 --peer-client-cert-auth --peer-trusted-ca-file etcd-peer-ca.crt \
                 --peer-cert-file etcd-peer.crt --peer-key-file etcd-peer.key \
-                --experimental-peer-skip-client-san-verification \
+                --$skip_san \
                 --bcrypt-cost 4 --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
           readinessProbe: { httpGet: { path: /health, port: 2381 }, periodSeconds: 2, timeoutSeconds: 2 }
           livenessProbe: { httpGet: { path: /metrics, port: 2381 }, timeoutSeconds: 5, failureThreshold: 12 }
@@ -577,6 +583,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -585,6 +592,7 @@ spec:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -696,6 +704,7 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy
@@ -704,6 +713,7 @@ spec:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: understudy

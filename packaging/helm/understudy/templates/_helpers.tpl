@@ -123,7 +123,7 @@ securityContext:
 {{- end }}{{ end -}}
 {{- end -}}
 
-{{- /* Pods of one kind share a node only if every node has one. Takes (list ROOT COMPONENT). */ -}}
+{{- /* Pods of one kind share a node only if every node that they tolerate has one. Takes (list ROOT COMPONENT). */ -}}
 {{- define "understudy.spread" -}}
 {{- $onNodes := has (last .) (list "member" "etcd") | ternary "DoNotSchedule" "ScheduleAnyway" -}}
 topologySpreadConstraints:
@@ -131,6 +131,7 @@ topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: {{ $key }}
     whenUnsatisfiable: {{ $otherwise }}
+    nodeTaintsPolicy: Honor
     labelSelector:
       matchLabels: {{- include "understudy.selector" $ | nindent 8 }}
     {{- if eq (last $) "proxy" }}

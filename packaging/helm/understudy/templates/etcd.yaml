@@ -42,11 +42,14 @@ spec:
           {{- include "understudy.container" (list . $values) | nindent 10 }}
           env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
           command: [tini, --, sh, -ec]
-          {{- /* A peer connects from its pod's address, which its certificate cannot name. */}}
+          {{- /* A peer connects from its pod's address, which its certificate cannot name. The flag that allows this
+                 has the prefix `experimental-` up to etcd 3.5, either name in 3.6, and no prefix from 3.7 on. */}}
           args:
             - |
               data=/var/lib/postgresql/etcd state=existing
               [ -d $data/member/wal ] || state=`understudy machine chart-task --task {{ toJson $task | squote }}`
+              skip_san=peer-skip-client-san-verification
+              etcd --$skip_san --version >/dev/null 2>&1 || skip_san=experimental-$skip_san
               exec etcd --name $POD --data-dir $data --logger zap --log-level warn \
                 --initial-cluster {{ join "," $peers }} \
                 --initial-cluster-state $state --initial-cluster-token {{ .Release.Name }} \
@@ -56,7 +59,7 @@ spec:
                 --client-cert-auth --trusted-ca-file ca.crt --cert-file tls.crt --key-file tls.key \
                 --peer-client-cert-auth --peer-trusted-ca-file etcd-peer-ca.crt \
                 --peer-cert-file etcd-peer.crt --peer-key-file etcd-peer.key \
-                --experimental-peer-skip-client-san-verification \
+                --$skip_san \
                 --bcrypt-cost 4 --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
           readinessProbe: { httpGet: { path: /health, port: 2381 }, periodSeconds: 2, timeoutSeconds: 2 }
           livenessProbe: { httpGet: { path: /metrics, port: 2381 }, timeoutSeconds: 5, failureThreshold: 12 }
