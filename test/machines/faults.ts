@@ -141,8 +141,7 @@ export const FAULTS = {
   'primary-cut-from-replicas': partitionFault('yes', ({ network }, { primary, replicas }) =>
     network.cut(primary, replicas),
   ),
-  // The primary still reaches the store, so it drops the replicas from its cohort and continues alone (whenAlone:
-  // continue).
+  // No replica is better connected than the primary, so commits wait until the partition ends.
   'members-cut-from-each-other': partitionFault('no', ({ network }, { primary, replicas }) => {
     network.cut(primary, replicas);
     network.cut(replicas[0]!, replicas.slice(1));

@@ -159,6 +159,7 @@ const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
       mode: z.enum(['quorum', 'async']),
       acks: count,
       whenAlone: z.enum(['continue', 'block']),
+      isWhenAloneAuto: z.optional(z.boolean()),
       acksFrom: z.enum(['any-zone', 'other-zones']),
       maxLossBytes: count,
     }),

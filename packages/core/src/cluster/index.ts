@@ -40,6 +40,7 @@ export { deriveStateChangeEvents } from './state-change-events.ts';
 export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';
+export * from './when-alone.ts';
 export * from './wording/event-list.ts';
 export * from './wording/plural.ts';
 export * from './wording/primary-change.ts';

@@ -43,6 +43,8 @@ export interface MemberSpec {
   readonly lifecycle: 'member' | 'leaving';
   /** Set by the member's service while routers should send it no new reads. */
   readonly withoutReads?: 'warming' | 'stopping' | undefined;
+  /** Set while Kubernetes wants no pod for the member, but its data must stay. `whenAlone: auto` does not count it. */
+  readonly isScaledAway?: boolean | undefined;
   /** What the member's service ran when it last started. Absent in a cluster on one machine. */
   readonly software?: Software | undefined;
   /** Replication lag that a test has asked for in this term. See failover/replication/simulated-lag.ts. */

@@ -155,10 +155,11 @@ export const SETTINGS_TABLE = {
     description: 'With quorum: how many replicas must have a commit before it is acknowledged.',
   },
   whenAlone: {
-    type: ['continue', 'block'],
-    default: 'continue',
+    type: ['auto', 'continue', 'block'],
+    default: 'auto',
     scope: 'cluster',
-    description: 'What happens to writes when no replica is left: continue without protection, or block.',
+    description:
+      'What happens to writes when no replica is left. continue: they go on without protection. block: they wait. auto: they wait on several machines with two or more possible synchronous standbys, except until the first replica has caught up after a creation, a restore, a major upgrade or an accepted loss.',
   },
   acksFrom: {
     type: ['any-zone', 'other-zones'],

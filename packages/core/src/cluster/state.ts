@@ -260,9 +260,14 @@ export interface DurabilitySettings {
   readonly acks: number;
   /**
    * What the primary does in `quorum` mode when no replica is left: `continue` without synchronous replication, or
-   * `block` writes.
+   * `block` writes. Read it with `blocksWhenAlone`.
    */
   readonly whenAlone: 'continue' | 'block';
+  /**
+   * True if the setting is `auto`. `whenAlone` is then `continue` on one machine and `block` on several, and a version
+   * that does not know this field follows that value. Absent in a cluster that has never had this default.
+   */
+  readonly isWhenAloneAuto?: boolean | undefined;
   /**
    * Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone qualify; if
    * there are no such replicas, any replica qualifies.

@@ -40,7 +40,7 @@ export * from './operations/rollback-check.ts';
 export * from './operations/rolling-restart.ts';
 export * from './operations/settings-rollback.ts';
 export * from './operations/takeover.ts';
-export { chooseInitialSyncQuorum, countMembersFlushedTo } from './replication/cohort.ts';
+export { chooseBlockingSyncQuorum, countMembersFlushedTo } from './replication/cohort.ts';
 export {
   doElectionAndCommitQuorumsOverlap,
   isElectionQuorumAtLeastAsStrict,

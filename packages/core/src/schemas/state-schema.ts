@@ -141,6 +141,7 @@ const schema = z.looseObject({
         readWeight: z.number().min(0).max(1000),
         lifecycle: z.enum(['member', 'leaving']),
         withoutReads: z.enum(['warming', 'stopping']).optional(),
+        isScaledAway: z.boolean().optional(),
         software: z.looseObject({ version: z.string(), features: z.array(z.string()) }).optional(),
         simulatedLag: z
           .looseObject({ term: z.number().int(), delayMs: z.number().int().min(1).max(MAX_APPLY_DELAY_MS) })
@@ -239,6 +240,7 @@ const schema = z.looseObject({
     mode: z.enum(['quorum', 'async']),
     acks: z.number().int().positive(),
     whenAlone: z.enum(['continue', 'block']),
+    isWhenAloneAuto: z.boolean().optional(),
     acksFrom: z.enum(['any-zone', 'other-zones']).default('any-zone'),
     maxLossBytes: z.number().nonnegative(),
   }),

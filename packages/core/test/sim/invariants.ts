@@ -2,7 +2,7 @@
 // C the handling of commits in doubt, and R quorum reads.
 
 import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../src/cluster/index.ts';
-import { lagBytes, parseAnyApplicationName } from '../../src/cluster/index.ts';
+import { isSyncEligible, lagBytes, parseAnyApplicationName } from '../../src/cluster/index.ts';
 import type { AgentDecision, AgentView } from '../../src/failover/index.ts';
 import { getVoteFromReport } from '../../src/failover/index.ts';
 import type { SimAgent } from './cluster/agent.ts';
@@ -73,6 +73,7 @@ export class InvariantChecker {
     if ((after.proposal?.term ?? 0) < (before.proposal?.term ?? 0)) this.#fail('S1', 'the proposed term decreased');
     if (after.proposal !== null && after.proposal.term !== before.proposal?.term) this.#checkProposal(after, by);
     if (rule === null || rule === old) return;
+    if (old !== null && old.acks > 0 && rule.acks === 0) this.#checkMayRunAlone(before, after);
     if (old !== null && rule.term < old.term) this.#fail('S1', `term ${rule.term} after ${old.term}`);
     if (old !== null && rule.term === old.term) {
       if (rule.primary !== old.primary || rule.timeline !== old.timeline)
@@ -84,6 +85,16 @@ export class InvariantChecker {
       this.#fail('S1', `timeline ${rule.timeline} was already allocated`);
     this.#highestTimeline = rule.timeline;
     if (old !== null) this.#checkElection(before, rule, after.history.at(-1)?.isLossless === true);
+  }
+
+  /** S14: with `whenAlone: auto`, only an operator lets a primary give up the last of two or more possible standbys. */
+  #checkMayRunAlone({ intent }: ClusterState, { durability, members, rule }: ClusterState): void {
+    if (durability.mode === 'async' || !durability.isWhenAloneAuto) return;
+    const standbys = Object.values(members).filter(
+      spec => spec.id !== rule!.primary && spec.lifecycle === 'member' && isSyncEligible(spec) && !spec.isScaledAway,
+    );
+    if (standbys.length >= 2 && !(intent?.kind === 'failover' && intent.acceptDataLoss))
+      this.#fail('S14', `${rule!.primary} may acknowledge commits alone in term ${rule!.term}`);
   }
 
   /** S5: after a change within a term, enough members of the new cohort have every acknowledged write. */

@@ -39,6 +39,8 @@ export function generateScenario(seed: number): SimScenario {
     mode: async ? 'async' : 'quorum',
     acks: members > 3 && random.chance(0.4) ? 2 : 1,
     whenAlone: random.chance(0.75) ? 'continue' : 'block',
+    // Derived from the seed, so that each seed keeps its schedule of faults.
+    ...(seed % 3 === 0 && { whenAlone: 'block', isWhenAloneAuto: true }),
     acksFrom: random.chance(0.2) ? 'other-zones' : 'any-zone',
     maxLossBytes: 1 << 20,
   };

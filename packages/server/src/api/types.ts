@@ -488,3 +488,7 @@ export interface MajorUpgradeStatus extends Pick<MajorUpgrade, 'step' | 'from' |
   /** The members that keep the old data for a rollback. */
   readonly fallbacks?: readonly string[] | undefined;
 }
+
+/** Returns true if commits wait for no standby although the durability asks for one, and the cluster has replicas. */
+export const awaitsFirstStandby = ({ durability, members }: StatusDocument): boolean =>
+  durability.mode === 'quorum' && durability.acks === 0 && members.length > 1;

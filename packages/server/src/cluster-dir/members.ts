@@ -46,9 +46,11 @@ export function nextMemberId(state: ClusterState): MemberId {
   return `n${Math.max(0, ...numbers) + 1}`;
 }
 
-export function durabilityFromSettings(settings: Settings): DurabilitySettings {
-  const { durability: mode, acks, whenAlone, acksFrom, maxLossBytes } = settings;
-  return { mode, acks, whenAlone, acksFrom, maxLossBytes };
+/** On one machine, `whenAlone: auto` never blocks: its members share the disk whose loss a standby would cover. */
+export function durabilityFromSettings(settings: Settings, machines: 'one' | 'several'): DurabilitySettings {
+  const { durability: mode, acks, acksFrom, maxLossBytes } = settings;
+  const whenAlone = settings.whenAlone !== 'auto' ? settings.whenAlone : machines === 'one' ? 'continue' : 'block';
+  return { mode, acks, whenAlone, isWhenAloneAuto: settings.whenAlone === 'auto', acksFrom, maxLossBytes };
 }
 
 /** Returns the state of a cluster that has no data and no primary yet. */

@@ -1,19 +1,23 @@
 // Removes the members whose pods `kubectl scale` or an autoscaler has taken away. A stopping member removes itself, and
 // the primary removes those that could not. While the Kubernetes API fails, nobody is removed.
 
-import type { MemberId } from '@understudy/core/cluster';
+import type { ClusterState, MemberId } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
 import type { ClusterFacade } from '../api/facade.ts';
 import { callKubernetes } from './api.ts';
-import { findRemovalBlocker, isSurplus, listSuccessors, type Sizes } from './scale-plan.ts';
+import { findRemovalBlocker, isSurplus, listSuccessors, type Sizes, withMemberScaledAway } from './scale-plan.ts';
 
 const POLL_MS = 5000;
 const REMOVAL_TIMEOUT_MS = 15_000;
 
+interface Cluster extends ClusterFacade {
+  updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void>;
+}
+
 export class ScaleDown {
   readonly #self: MemberId;
   readonly #statefulSets: Readonly<Record<string, string>>;
-  readonly #cluster: ClusterFacade;
+  readonly #cluster: Cluster;
   readonly #warn: (message: string) => void;
   readonly #lastWarnings = new Map<string, string>();
 
@@ -21,7 +25,7 @@ export class ScaleDown {
   constructor(
     self: MemberId,
     statefulSets: Readonly<Record<string, string>>,
-    cluster: ClusterFacade,
+    cluster: Cluster,
     warn: (message: string) => void,
   ) {
     this.#self = self;
@@ -54,7 +58,12 @@ export class ScaleDown {
         () => null,
         (error: Error) => error.message,
       ));
-    if (problem !== null) this.#warnOnce(id, `${id} is no longer in its StatefulSet, but stays a member: ${problem}`);
+    if (problem === null) return;
+    this.#warnOnce(id, `${id} is no longer in its StatefulSet, but stays a member: ${problem}`);
+    // After a failure of the store, the primary's next round repeats this.
+    await this.#cluster
+      .updateState(state => withMemberScaledAway(state, id, sizes), `${id} is no longer in its StatefulSet.`)
+      .catch(() => undefined);
   }
 
   async #readSizes(): Promise<Sizes> {

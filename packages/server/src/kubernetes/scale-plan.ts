@@ -41,3 +41,15 @@ export function findRemovalBlocker(
     ? null
     : 'too few working replicas would remain to protect the writes';
 }
+
+/**
+ * Returns the state in which `whenAlone: auto` no longer expects the surplus member `id` back, or the same object.
+ * A StatefulSet that is scaled to nothing is only stopped, so its members count as before.
+ */
+export function withMemberScaledAway(state: ClusterState, id: MemberId, sizes: Sizes): ClusterState {
+  const spec = state.members[id];
+  const staysInService = Object.values(state.members).some(other => !other.nofailover && !isSurplus(other.id, sizes));
+  return spec && !spec.isScaledAway && staysInService
+    ? { ...state, members: { ...state.members, [id]: { ...spec, isScaledAway: true } } }
+    : state;
+}

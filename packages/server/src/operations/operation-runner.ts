@@ -211,6 +211,11 @@ export class OperationRunner implements ClusterFacade {
     return this.#context.state;
   }
 
+  /** See `OperationContext.updateState`. */
+  updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
+    return this.#context.updateState(update, reason);
+  }
+
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[] {
     return this.#deps.events.eventsAfter(afterId, limit);
   }

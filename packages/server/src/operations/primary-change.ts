@@ -5,6 +5,7 @@
 
 import { randomUUID } from 'node:crypto';
 import {
+  ALONE_UNTIL_FIRST_REPLICA,
   appendFailoverTiming,
   type ClusterEvent,
   type ClusterState,
@@ -14,7 +15,7 @@ import {
 import type { OperationPlan } from '@understudy/core/failover';
 import { type Endpoint, queryOnce } from '@understudy/postgres/client';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
-import type { StatusDocument } from '../api/types.ts';
+import { awaitsFirstStandby, type StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext } from './context.ts';
 import { probeLibraries } from './library-probe.ts';
@@ -123,7 +124,9 @@ export class PrimaryChanger {
     await context.waitUntil(() => isOpen(context.status), 'The opening of the new primary for writes', timeoutMs);
     const { primary, term } = context.status;
     const message = `The ${request.kind} is complete: ${primary} is the primary.`;
-    return { message: appendFailoverTiming(message, context.state.history, term), member: primary, term };
+    const isAlone = request.kind === 'failover' && awaitsFirstStandby(context.status);
+    const outlook = isAlone ? ` It has no synchronous standby, so ${ALONE_UNTIL_FIRST_REPLICA}.` : '';
+    return { message: appendFailoverTiming(message, context.state.history, term) + outlook, member: primary, term };
   }
 
   /** Returns the event that reports the intent as done or refused, if there is one yet. */

@@ -96,14 +96,14 @@ export async function planBootstrap(
   const creation = settings.standby.of === null ? { initdb, members: initialMembers ?? 1 } : undefined;
   const buildInitialState = async (): Promise<ClusterState> => {
     const empty = {
-      ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
+      ...createInitialState(settings.cluster, [], durabilityFromSettings(settings, 'several')),
       ...initialStandbyClusterState(settings),
+      id: randomUUID(),
     };
     const restored = restore && (await restoreData(config, restore, resources, onProgress, signal));
     const state = withMemberUpserted(
       {
         ...withRestoredConfiguration(empty, restored?.configuration, config),
-        id: randomUUID(),
         creation,
         systemId: restored?.systemId ?? null,
         ...(restore && !isConnectionUrl(restore.from) && { collations: {} }),

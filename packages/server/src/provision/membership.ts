@@ -21,7 +21,7 @@ import { EtcdError } from '@understudy/store/etcd';
 import { createMemberSpec } from '../cluster-dir/members.ts';
 import { listNamedPolicy, mayMoveArchive, type NamedPolicy, withAgreedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { configureDurability } from '../settings/shared.ts';
+import { configureChartDurability } from '../settings/shared.ts';
 import { resolveArchiveSpec } from './archive-config.ts';
 
 const RETRY_MS = 200;
@@ -80,7 +80,7 @@ function withMemberPolicy(
   return {
     ...withAgreedPolicy(state, members),
     archive: mayMoveArchive(state, members) ? resolveArchiveSpec(state.archive, settings) : state.archive,
-    ...(statefulSets && { durability: configureDurability(state, settings, Object.keys(settings)) }),
+    ...(statefulSets && { durability: configureChartDurability(state, config) }),
   };
 }
 
@@ -108,7 +108,7 @@ export async function joinCluster(
       const { revision, state } = await store.read();
       requireFeatures(state.requiredFeatures ?? [], [[config.name, software]]);
       const withoutReads = state.rule && state.rule.primary !== config.name ? 'warming' : undefined;
-      const spec: MemberSpec = { ...buildMemberSpec(config), software, withoutReads };
+      const spec: MemberSpec = { ...buildMemberSpec(config), software, withoutReads, isScaledAway: undefined };
       const joined = withMemberUpserted(mergeIntoRecoveredState(state, persistedState), spec);
       const nextState = withSourceConnectionSpec(withMemberPolicy(joined, config, others), source);
       const contradiction = findConflictWithPersistedState(nextState, persistedState, revision);

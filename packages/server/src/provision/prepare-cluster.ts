@@ -295,7 +295,7 @@ async function createOrResumeCluster(
     : await createSecrets(paths.secrets, superuserRole, passwords);
   const members = ports.members.map((port, i) => createMemberSpec(`n${i + 1}`, settings.host, port));
   const state = {
-    ...createInitialState(settings.cluster, members, durabilityFromSettings(settings)),
+    ...createInitialState(settings.cluster, members, durabilityFromSettings(settings, 'one')),
     ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };

@@ -1,6 +1,8 @@
 // Those of Understudy's own settings that `understudy config set` stores in the cluster state.
 
 import {
+  alwaysBlocksWhenAlone,
+  blocksWhenAlone,
   type ClusterState,
   type DurabilitySettings,
   findClosestName,
@@ -22,9 +24,10 @@ import {
   withoutResets,
   withSettings,
 } from '@understudy/core/cluster';
-import { chooseInitialSyncQuorum } from '@understudy/core/failover';
+import { chooseBlockingSyncQuorum } from '@understudy/core/failover';
 import { parseSetting } from '@understudy/core/schemas';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
+import type { SourcedSettings } from './load.ts';
 
 /** Each write of the cluster state carries these values. */
 export const MAX_VALUE_LENGTH = 4000;
@@ -77,9 +80,16 @@ export const toDurabilityKeys = ({
   mode,
   acks,
   whenAlone,
+  isWhenAloneAuto,
   acksFrom,
   maxLossBytes,
-}: DurabilitySettings): Partial<Settings> => ({ durability: mode, acks, whenAlone, acksFrom, maxLossBytes });
+}: DurabilitySettings): Partial<Settings> => ({
+  durability: mode,
+  acks,
+  whenAlone: isWhenAloneAuto ? 'auto' : whenAlone,
+  acksFrom,
+  maxLossBytes,
+});
 
 /** Overrides the settings with the stored ones. A name or value that only a newer release knows is left out. */
 export function withSharedSettings(settings: Settings, shared: ClusterState['settings']): Settings {
@@ -108,7 +118,24 @@ export function configureDurability(
 ): DurabilitySettings {
   const values = [...keys].map(key => [key, getSetting(configured, key)] as const);
   const settings = withSettings({ ...configured, ...toDurabilityKeys(state.durability) }, values);
-  return { ...state.durability, ...durabilityFromSettings(withSharedSettings(settings, state.settings)) };
+  const machines = state.id === undefined ? 'one' : 'several';
+  const { isWhenAloneAuto, ...next } = durabilityFromSettings(withSharedSettings(settings, state.settings), machines);
+  const hasHadAuto = isWhenAloneAuto || state.durability.isWhenAloneAuto !== undefined;
+  return { ...state.durability, ...next, ...(hasHadAuto && { isWhenAloneAuto }) };
+}
+
+/**
+ * Returns the durability with which a pod of the Helm chart starts: that of the chart's values, with the defaults for
+ * what they do not name. A cluster whose default was `whenAlone: continue` when it was created keeps that value.
+ */
+export function configureChartDurability(
+  state: ClusterState,
+  { settings, sources }: SourcedSettings,
+): DurabilitySettings {
+  const { whenAlone, isWhenAloneAuto } = state.durability;
+  const keepsWhenAlone = whenAlone === 'continue' && isWhenAloneAuto === undefined && !sources.has('whenAlone');
+  const keys = Object.keys(settings).filter(key => key !== 'whenAlone' || !keepsWhenAlone);
+  return configureDurability(state, settings, keys);
 }
 
 /**
@@ -153,8 +180,7 @@ function checkChange(key: SettingKey, text: string | null, stored: SettingChange
 /** Returns the acknowledgements that a commit should wait for while only the servers of `running` run. */
 function countAvailableAcks(state: ClusterState, primary: MemberId, running: readonly MemberId[]): number {
   const members = Object.fromEntries(Object.entries(state.members).filter(([id]) => running.includes(id)));
-  const durability = { ...state.durability, whenAlone: 'block' } as const;
-  return chooseInitialSyncQuorum({ ...state, members, durability }, primary).acks;
+  return state.durability.mode === 'async' ? 0 : chooseBlockingSyncQuorum({ ...state, members }, primary).acks;
 }
 
 /** Throws `bad-setting` unless the cluster can keep the promise of its new durability. */
@@ -171,12 +197,12 @@ export function checkDurabilityChange(
   if (state.standby) return;
   // The durability also decides which losses an election accepts.
   if (rule === null || !running.includes(rule.primary)) refuse('the durability can change only while a primary runs');
-  const becomesBlock = after.whenAlone === 'block' && before.whenAlone !== 'block';
+  const becomesBlock = alwaysBlocksWhenAlone(after) && !alwaysBlocksWhenAlone(before);
   if (after.mode === 'async' && (after.acks > before.acks || becomesBlock))
     refuse('no commit waits for a replica. Run `understudy config set durability quorum` first');
   // `block` only keeps the last synchronous standby. It cannot appoint one.
   if (becomesBlock && rule.acks === 0) refuse('it needs a synchronous standby, and the cluster has none now');
-  const becomesBlockingQuorum = after.whenAlone === 'block' && after.mode === 'quorum' && before.mode === 'async';
+  const becomesBlockingQuorum = alwaysBlocksWhenAlone(after) && after.mode === 'quorum' && before.mode === 'async';
   const needed = after.acks > before.acks ? after.acks : Number(becomesBlock || becomesBlockingQuorum);
   const available = countAvailableAcks(state, rule.primary, running);
   if (available < needed)
@@ -217,7 +243,6 @@ export function isDurabilityApplied(state: ClusterState, running: readonly Membe
   const { durability, rule, standby } = state;
   if (standby || rule === null) return true;
   const acks = countAvailableAcks(state, rule.primary, running);
-  return acks === 0 && durability.mode === 'quorum' && durability.whenAlone === 'block'
-    ? rule.acks > 0
-    : rule.acks === acks;
+  if (acks > 0 || durability.mode === 'async' || !blocksWhenAlone(state, rule.primary)) return rule.acks === acks;
+  return rule.acks > 0 || !alwaysBlocksWhenAlone(durability);
 }

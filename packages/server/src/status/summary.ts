@@ -1,7 +1,13 @@
 // Writes the summary of the status document: what is wrong first, then what that means for writes, then who the primary
 // is.
 
-import { awaitsIndexRebuild, formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
+import {
+  awaitsIndexRebuild,
+  blocksWhenAlone,
+  formatDuration,
+  formatMeasuredDuration,
+  type MemberId,
+} from '@understudy/core/cluster';
 import { findAlarm } from '@understudy/core/failover';
 import { describeOutage } from '@understudy/core/routing';
 import type { MemberStatus } from '../api/types.ts';
@@ -92,9 +98,10 @@ function describeProblem({ state }: StatusInputs, { id, role, detail, state: mem
 }
 
 function describeBlockedWrites({ state, replicaTimeoutMs }: StatusInputs, primary: MemberId): string {
-  const outlook =
-    state.paused || state.durability.whenAlone === 'block'
-      ? 'Bring back a replica.'
+  const outlook = state.paused
+    ? 'Bring back a replica.'
+    : blocksWhenAlone(state, primary)
+      ? 'Bring back a replica, or run `understudy config set whenAlone continue` to go on without protection.'
       : `If none returns within ${formatMeasuredDuration(replicaTimeoutMs)}, commits continue without the missing standbys.`;
   return `WRITES ARE BLOCKED: commits on the primary ${primary} hang, because too few synchronous standbys are streaming. Reads work. ${outlook}`;
 }

@@ -1,6 +1,11 @@
 import { expect, test } from 'vitest';
 import { buildState, memberSpec } from '../../../core/test/failover/view-builder.ts';
-import { findRemovalBlocker, isSurplus, listSuccessors } from '../../src/kubernetes/scale-plan.ts';
+import {
+  findRemovalBlocker,
+  isSurplus,
+  listSuccessors,
+  withMemberScaledAway,
+} from '../../src/kubernetes/scale-plan.ts';
 
 const IDS = ['m0', 'm1', 'm2', 'm3', 'm4', 'r0'];
 const STATE = buildState({
@@ -39,4 +44,9 @@ test.each(IDS.slice(0, 5))('a rolling update moves the primary %s at most twice'
   for (const id of IDS.slice(0, 5).toReversed())
     if (id === primaries.at(-1)) primaries.push(listSuccessors(STATE, members(id), sizes(5))[0]!);
   expect(primaries.length).toBeLessThanOrEqual(3);
+});
+
+test('a member is no longer expected back after scaling to one, but is after scaling to none', () => {
+  expect(withMemberScaledAway(STATE, 'm2', sizes(1)).members['m2']?.isScaledAway).toBe(true);
+  expect(withMemberScaledAway(STATE, 'm2', sizes(0))).toBe(STATE);
 });

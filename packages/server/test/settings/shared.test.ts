@@ -7,6 +7,8 @@ import { mayMoveArchive, withAgreedPolicy } from '../../src/settings/policy.ts';
 import {
   checkAgainstCluster,
   checkDurabilityChange,
+  configureChartDurability,
+  isDurabilityApplied,
   rejectMisspelledSetting,
   withSharedChanges,
   withSharedSettings,
@@ -31,6 +33,33 @@ test('blocked writes can be released, but not by a reset of what was never set',
   const blocking: ClusterState = { ...STATE, durability: { ...STATE.durability, whenAlone: 'block' } };
   expect(() => check({ whenAlone: 'continue' }, 'n1', blocking)).not.toThrow();
   expect(() => check({ whenAlone: null }, 'n1', blocking)).toThrow('was not set');
+});
+
+test.each([
+  ['continue', undefined, undefined, 'continue', undefined],
+  ['continue', undefined, 'auto', 'block', true],
+  ['continue', undefined, 'block', 'block', undefined],
+  ['block', true, undefined, 'block', true],
+  ['block', true, 'continue', 'continue', false],
+  ['continue', false, undefined, 'block', true],
+] as const)(
+  'whenAlone %s (auto: %s) becomes with the Helm value %s: %s (auto: %s)',
+  (stored, isAuto, named, ...after) => {
+    const durability = { ...STATE.durability, whenAlone: stored, isWhenAloneAuto: isAuto };
+    const settings = { ...DEFAULT_SETTINGS, ...(named && { whenAlone: named }) };
+    const sources = new Map(named ? [['whenAlone', 'file'] as const] : []);
+    const next = configureChartDurability({ ...STATE, id: 'a', durability }, { settings, sources });
+    expect([next.whenAlone, next.isWhenAloneAuto]).toEqual(after);
+  },
+);
+
+test('whenAlone: auto needs no running standby, and never blocks on one machine', () => {
+  const alone = { ...STATE, id: 'a', rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } };
+  const set = (state: ClusterState) => withSharedChanges(state, { whenAlone: 'auto' }, DEFAULT_SETTINGS);
+  expect(() => check({ whenAlone: 'auto' }, 'n1', alone)).not.toThrow();
+  expect(isDurabilityApplied(set(alone), ['n1'])).toBe(true);
+  expect(() => check({ whenAlone: 'block' }, 'n1 n2', set(alone))).toThrow('needs a synchronous standby');
+  expect(set(STATE).durability).toMatchObject({ whenAlone: 'continue', isWhenAloneAuto: true });
 });
 
 test.each(['app.poolsize', 'app.zone', 'cron.timezone', 'pgrst.db_pool', 'jwt.key'])(

@@ -8,3 +8,6 @@ export function formatCommitQuorum({ cohort, acks }: Pick<CommitQuorum, 'cohort'
   if (acks === cohort.length) return cohort.join(' and ');
   return acks === 1 ? cohort.join(' or ') : `any ${acks} of ${cohort.join(', ')}`;
 }
+
+/** A clause that a command prints when it leaves a primary that has no synchronous standby yet, and does not wait for one. */
+export const ALONE_UNTIL_FIRST_REPLICA = 'writes continue without protection until the first replica has caught up';

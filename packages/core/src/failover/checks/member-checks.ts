@@ -1,7 +1,14 @@
 // Checks and describes the operations that change which servers belong to the cluster: adding, removing, rebuilding and
 // and moving a member.
 
-import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '../../cluster/index.ts';
+import {
+  blocksWhenAlone,
+  type ClusterState,
+  formatDuration,
+  MAX_REPLICAS,
+  type MemberId,
+  UnderstudyError,
+} from '../../cluster/index.ts';
 import { isElectionInProgress } from '../model/view-queries.ts';
 import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
@@ -45,11 +52,12 @@ export function planRemoveReplica(inputs: OperationInputs, id: MemberId): Operat
   const canReplaceStandbyLeader =
     state.standby && Object.values(state.members).some(member => member.id !== id && member.lifecycle === 'member');
   if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
+  const { [id]: _removed, ...remaining } = state.members;
   return {
     member: id,
     steps: [
       `${id} gets no more reads, and is no longer a synchronous standby. Then it is stopped, and its data is deleted.`,
-      ...describeWritesWithout(inputs, id),
+      ...describeWritesWithout(inputs, id, remaining),
       ...describeRollbackWithout(inputs, id),
     ],
   };
@@ -60,10 +68,15 @@ function describeRollbackWithout({ state }: OperationInputs, id: MemberId): read
   return [`A ROLLBACK BECOMES IMPOSSIBLE: ${id} has the last data of PostgreSQL ${state.upgrade.from}.`];
 }
 
-/** Warns if too few replicas acknowledge commits while the member `id` does not. */
-function describeWritesWithout({ state, reports }: OperationInputs, id: MemberId): readonly string[] {
+/** Warns if too few replicas acknowledge commits while the member `id` does not. `members` are those that remain. */
+function describeWritesWithout(
+  { state, reports }: OperationInputs,
+  id: MemberId,
+  members: ClusterState['members'] = state.members,
+): readonly string[] {
   const view = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
-  const consequence = state.durability.whenAlone === 'block' ? 'WRITES WILL BLOCK' : 'WRITES WILL NOT BE PROTECTED';
+  const blocks = state.rule !== null && blocksWhenAlone({ ...state, members }, state.rule.primary);
+  const consequence = blocks ? 'WRITES WILL BLOCK' : 'WRITES WILL NOT BE PROTECTED';
   return state.standby || staysSynchronousWithout(view, id)
     ? []
     : [`${consequence}: too few replicas are left to acknowledge them.`];

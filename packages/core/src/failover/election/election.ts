@@ -27,6 +27,8 @@
 
 import type { ClusterState, MemberId, MemberSpec, QuorumRule, TermRecord, WalPosition } from '../../cluster/index.ts';
 import {
+  alwaysBlocksWhenAlone,
+  blocksWhenAlone,
   compareWalPositions,
   getDueSequenceAdvance,
   hasElectionQuorum,
@@ -62,6 +64,7 @@ import {
   msSinceLastReport,
   toCommitQuorum,
 } from '../model/view-queries.ts';
+import { chooseBlockingSyncQuorum } from '../replication/cohort.ts';
 import { describeProtectionGap, describeUnobservedPeriod } from '../replication/protection.ts';
 import { isFarBehindInReplay } from '../replication/replay-conflict.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
@@ -304,8 +307,7 @@ function chooseWinnerWithDataLoss(
   electable: readonly ElectionVote[],
   nowMs: number,
 ): ElectionOutcome | null {
-  const intent = view.state.intent;
-  const isLossAccepted = intent?.kind === 'failover' && intent.acceptDataLoss && intent.fromTerm === rule.term;
+  const isLossAccepted = isDataLossAccepted(view, rule);
   if (!isLossAccepted && !isFullyAsync(view, rule)) return null;
   if (
     !getVoterIds(votes).has(rule.primary) &&
@@ -322,7 +324,8 @@ function chooseWinnerWithDataLoss(
   );
   const furthestWalEnd = findFurthestWalEnd(promotableVotes);
   if (furthestWalEnd === null) return null;
-  const requestedVote = isLossAccepted ? promotableVotes.find(vote => vote.id === intent.to) : undefined;
+  const requestedPrimary = isLossAccepted ? getRequestedPrimary(view.state.intent) : null;
+  const requestedVote = promotableVotes.find(vote => vote.id === requestedPrimary);
   const winner = requestedVote ?? breakTie(view, listMostAdvanced(promotableVotes))!;
   const knownLossBytes = estimateLostWalBytes(view, rule, winner.walEnd);
   const lostBytes = Math.max(knownLossBytes ?? 0, lagBytes(furthestWalEnd.lsn, winner.walEnd.lsn));
@@ -331,6 +334,10 @@ function chooseWinnerWithDataLoss(
     ? `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`
     : `asynchronous durability allows the loss of ${lostBytes} bytes`;
   return { kind: 'winner', winner, lostBytes, isLossless: false, justification };
+}
+
+function isDataLossAccepted({ state: { intent } }: AgentView, rule: QuorumRule): boolean {
+  return intent?.kind === 'failover' && intent.acceptDataLoss && intent.fromTerm === rule.term;
 }
 
 function listMostAdvanced(votes: readonly ElectionVote[]): readonly ElectionVote[] {
@@ -403,7 +410,7 @@ function buildNextRule(
   winner: ElectionVote,
   votes: readonly ElectionVote[],
 ): QuorumRule {
-  const { cohort, acks } = chooseInitialCohort(view, winner, votes);
+  const { cohort, acks } = chooseInitialCohort(view, rule, winner, votes);
   const term = getHighestTerm(view.state);
   const hasAllValues = hasShutdownCheckpoint(view.state, winner) && getDueSequenceAdvance(rule) !== 'all';
   return {
@@ -427,11 +434,12 @@ function hasShutdownCheckpoint({ proposal }: ClusterState, { walEnd }: ElectionV
 /**
  * Returns the new term's cohort and `acks`. The cohort consists of the running voters that may be synchronous standbys
  * and can stream from the winner without a rewind or a long replay, which would delay establishing the term. If no
- * voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait
- * until a replica returns. With `async` durability the cohort is empty.
+ * voter qualifies and the primary must not be alone, all eligible members form the cohort, so that commits wait until
+ * a replica returns. With `async` durability the cohort is empty.
  */
 function chooseInitialCohort(
   view: AgentView,
+  rule: QuorumRule,
   winner: ElectionVote,
   votes: readonly ElectionVote[],
 ): { readonly cohort: readonly MemberId[]; readonly acks: number } {
@@ -449,11 +457,11 @@ function chooseInitialCohort(
         canFollowWinner(vote.walEnd),
     )
     .map(vote => vote.id);
-  let cohort = filterSyncStandbysByZone(view.state, winner.id, eligibleVoters);
-  if (cohort.length === 0 && durability.whenAlone === 'block') {
-    const allEligible = Object.keys(members).filter(id => id !== winner.id && canBeSyncStandby(members[id]));
-    cohort = filterSyncStandbysByZone(view.state, winner.id, allEligible);
-  }
+  const cohort = filterSyncStandbysByZone(view.state, winner.id, eligibleVoters);
+  // With `whenAlone: auto`, a cluster that has had no standby yet, or has given its standbys up, waits for none.
+  const expectsStandby = alwaysBlocksWhenAlone(durability) || (rule.acks > 0 && !isDataLossAccepted(view, rule));
+  if (cohort.length === 0 && expectsStandby && blocksWhenAlone(view.state, winner.id))
+    return chooseBlockingSyncQuorum(view.state, winner.id);
   return { cohort: cohort.toSorted(), acks: Math.min(durability.acks, cohort.length) };
 }
 

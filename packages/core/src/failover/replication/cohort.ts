@@ -4,7 +4,13 @@
 // needs (`acks`).
 
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule, WalSender } from '../../cluster/index.ts';
-import { lagBytes, parseReplicaApplicationName } from '../../cluster/index.ts';
+import {
+  alwaysBlocksWhenAlone,
+  blocksWhenAlone,
+  lagBytes,
+  listPossibleStandbys,
+  parseReplicaApplicationName,
+} from '../../cluster/index.ts';
 import { formatCommitQuorum } from '../../cluster/wording/synchronous-standbys.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
@@ -50,11 +56,15 @@ export function countMembersFlushedTo(
  * The cohort is empty, unless `whenAlone` is `block`. Writes then wait for the first clones.
  */
 export function chooseInitialSyncQuorum(state: ClusterState, primary: MemberId): SyncQuorum {
-  const { durability, members } = state;
-  if (durability.mode === 'async' || durability.whenAlone !== 'block') return { cohort: [], acks: 0 };
-  const eligible = Object.keys(members).filter(id => id !== primary && canBeSyncStandby(members[id]));
-  const cohort = filterSyncStandbysByZone(state, primary, eligible.sort());
-  return { cohort, acks: Math.min(durability.acks, cohort.length) };
+  const { durability } = state;
+  const waits = durability.mode === 'quorum' && alwaysBlocksWhenAlone(durability);
+  return waits ? chooseBlockingSyncQuorum(state, primary) : { cohort: [], acks: 0 };
+}
+
+/** Returns the quorum of all possible standbys, with which commits wait until enough of them stream. */
+export function chooseBlockingSyncQuorum(state: ClusterState, primary: MemberId): SyncQuorum {
+  const cohort = filterSyncStandbysByZone(state, primary, listPossibleStandbys(state, primary));
+  return { cohort, acks: Math.min(state.durability.acks, cohort.length) };
 }
 
 /**
@@ -107,7 +117,7 @@ export function computeDesiredSyncQuorum(
     );
   };
   const cohort = candidates.filter(id => !isSpared(id));
-  // If no replica is usable and the `whenAlone` setting is `block`, the current cohort is left in place, so that writes
+  // If no replica is usable and the primary must not be alone, the current cohort is left in place, so that writes
   // wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or
   // zone are dropped.
   const eligibleCurrentMembers = filterSyncStandbysByZone(
@@ -115,14 +125,16 @@ export function computeDesiredSyncQuorum(
     rule.primary,
     rule.cohort.filter(id => canBeSyncStandby(members[id])),
   );
-  const hasNoUsableStandby =
-    cohort.length === 0 ||
-    !filterSyncStandbysByZone(view.state, rule.primary, [...cohort, ...eligibleCurrentMembers]).some(id =>
-      cohort.includes(id),
-    );
-  if (hasNoUsableStandby && durability.whenAlone === 'block')
-    return { cohort: eligibleCurrentMembers, acks: Math.min(rule.acks, eligibleCurrentMembers.length) };
-  return { cohort, acks: Math.min(durability.acks, cohort.length) };
+  const hasStandbyInRightZone = filterSyncStandbysByZone(view.state, rule.primary, [
+    ...cohort,
+    ...eligibleCurrentMembers,
+  ]).some(id => cohort.includes(id));
+  const isAlone = alwaysBlocksWhenAlone(durability) ? !hasStandbyInRightZone : cohort.length === 0;
+  if (!isAlone || rule.acks === 0 || !blocksWhenAlone(view.state, rule.primary))
+    return { cohort, acks: Math.min(durability.acks, cohort.length) };
+  return eligibleCurrentMembers.length === 0
+    ? chooseBlockingSyncQuorum(view.state, rule.primary)
+    : { cohort: eligibleCurrentMembers, acks: Math.min(rule.acks, eligibleCurrentMembers.length) };
 }
 
 /** The time that the primary took to start or to be promoted does not count, because no replica could stream then. */

@@ -54,6 +54,7 @@ it.each([
   ['one of two held replicas has left the cohort', ['n2', 'n3'], ['n3'], {}, ['n3'], ['n3']],
   ['commits need two replicas', ['n3'], ['n2', 'n3'], { acks: 2 }, ['n3'], ['n2', 'n3']],
   ['a new primary must not be alone', ['n3'], ['n2', 'n3'], { whenAlone: 'block' }, ['n3'], ['n2', 'n3']],
+  ['whenAlone is auto', ['n3'], ['n2', 'n3'], { whenAlone: 'block', isWhenAloneAuto: true }, [], ['n2']],
   ['the other is no synchronous standby', ['n3'], ['n3'], {}, ['n3'], ['n2', 'n3']],
 ] as [string, string[], string[], object, string[], string[]][])(
   'decides which held replica is spared if %s',

@@ -1,7 +1,8 @@
 // Waits for a cluster to restart after `understudy restore` has swapped its data.
 
-import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { ALONE_UNTIL_FIRST_REPLICA, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
+import { awaitsFirstStandby } from '../../api/types.ts';
 import { isProcessAlive } from '../../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../supervisor/stall-timeout.ts';
@@ -76,6 +77,7 @@ export async function waitForRestoredPrimary(
         .catch(() => null));
     if (status && status.term >= term && status.verdict !== 'no-primary') {
       terminal.out(`${json ? JSON.stringify(status) : status.summary}\n`);
+      if (!json && awaitsFirstStandby(status)) terminal.err(`After a restore, ${ALONE_UNTIL_FIRST_REPLICA}.\n`);
       break;
     }
     if (!json) report(status);

@@ -2,7 +2,7 @@
 
 import { resolve } from 'node:path';
 import { formatRecoveryTargetTime } from '@understudy/core/archive';
-import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { ALONE_UNTIL_FIRST_REPLICA, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isConnectionUrl } from '@understudy/core/routing';
 import { UNQUOTED_ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../machine/config-files.ts';
@@ -77,6 +77,8 @@ export async function run(context: CommandContext, options: InitOptions): Promis
             .join(''),
   );
   if (mode === 'new') context.terminal.err(`${NO_BACKUPS_NOTICE}\n`);
+  if (mode === 'new' && layout.members.length > 1)
+    context.terminal.err(`When the cluster first starts, ${ALONE_UNTIL_FIRST_REPLICA}.\n`);
   if (mode === 'new' && base.restore)
     context.terminal.err(
       `The restored cluster's superuser gets a new password, which is in ${directory}/ca/secrets.json.\n`,

@@ -47,16 +47,24 @@ const checkMachines: Check = ({ status, usage }) => {
   return (machines === 1 || etcdNodes < 3 ? failedResult : warningResult)('machines', message, action);
 };
 
-const checkDurability: Check = ({ status: { durability } }) =>
-  durability.mode === 'quorum' && durability.protected
-    ? passedResult('durability', `each commit is on ${durability.acks + 1} servers`)
-    : failedResult(
+const checkDurability: Check = ({ status: { durability }, settings: { processes } }) => {
+  if (durability.mode !== 'quorum' || !durability.protected)
+    return failedResult(
+      'durability',
+      'a failover can lose acknowledged writes',
+      durability.doubt === undefined
+        ? 'Set `durability: quorum`, and keep a replica running.'
+        : `See \`understudy status\`: ${durability.doubt}.`,
+    );
+  const message = `each commit is on ${durability.acks + 1} servers`;
+  return Object.values(processes).some(({ values }) => values['whenAlone']?.value === 'continue')
+    ? warningResult(
         'durability',
-        'a failover can lose acknowledged writes',
-        durability.doubt === undefined
-          ? 'Set `durability: quorum`, and keep a replica running.'
-          : `See \`understudy status\`: ${durability.doubt}.`,
-      );
+        `${message}, but with whenAlone: continue a primary that has lost all standbys acknowledges commits alone`,
+        'Run `understudy config set whenAlone auto`.',
+      )
+    : passedResult('durability', message);
+};
 
 const checkBackups: Check = ({ status: { archive } }) => {
   if (archive === undefined)

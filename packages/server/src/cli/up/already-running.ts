@@ -3,7 +3,6 @@
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil, sleep } from '@understudy/os';
 import { readStateFile } from '@understudy/store';
-import { durabilityFromSettings } from '../../cluster-dir/members.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { RuntimeFileContents } from '../../cluster-dir/runtime-file.ts';
 import { resolveArchiveSpec } from '../../provision/archive-config.ts';
@@ -93,7 +92,7 @@ async function requireNoRestartNeeded(
     {
       option: '--durability',
       key: 'durability',
-      isUnchanged: durabilityFromSettings(settings).mode === durability.mode,
+      isUnchanged: settings.durability === durability.mode,
     },
     { option: '--host', key: 'host', isUnchanged: settings.host === router.host },
   ];

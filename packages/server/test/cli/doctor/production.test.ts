@@ -77,3 +77,19 @@ it('the checklist has a row for each check', () => {
   const page = readFileSync(new URL('../../../../../docs/operating/production.md', import.meta.url), 'utf8');
   expect(page.match(/(?<=^\| `)\w+/gm)).toEqual(checkProductionReadiness(READY).map(({ name }) => name));
 });
+
+it.each([
+  ['auto', 'ok'],
+  ['continue', 'warn'],
+])('whenAlone: %s is %s', (value, expected) => {
+  const n1 = {
+    role: 'members',
+    version: 0,
+    named: {},
+    problem: null,
+    values: { whenAlone: { value, source: 'cluster' } },
+  } as const;
+  const results = checkProductionReadiness({ ...READY, settings: { ...READY.settings, processes: { n1 } } });
+  const { result, message } = results.find(({ name }) => name === 'durability')!;
+  expect([result, message.includes('whenAlone')]).toEqual([expected, expected === 'warn']);
+});

@@ -49,7 +49,11 @@ describe.runIf(has('etcd'))('an etcd with the files of `init`', () => {
     member = { ...etcd, ...overrides };
     proxy = { ...(await load(PROXY)).etcd, ...overrides };
     await until('etcd', () => listEtcdMembers(member.endpoints, member));
-    const state = createInitialState('main', [createMemberSpec('n1', MEMBER, 5433)], durabilityFromSettings(settings));
+    const state = createInitialState(
+      'main',
+      [createMemberSpec('n1', MEMBER, 5433)],
+      durabilityFromSettings(settings, 'several'),
+    );
     // The members of a new cluster set up the roles at the same time.
     stores.push(...(await Promise.all([1, 2, 3].map(() => EtcdStore.open(member, () => state)))));
   });

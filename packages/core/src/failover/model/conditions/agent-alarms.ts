@@ -81,10 +81,9 @@ const PRIMARY_ALARMS = {
   },
   'writes-blocked': {
     problem: 'No synchronous standby is streaming from the primary {member}.',
-    effect:
-      'Writes hang at COMMIT until one is back, because the cluster is configured with `whenAlone: block`. Reads work.',
+    effect: 'Writes hang at COMMIT until one is back, so that none exists on the primary alone. Reads work.',
     remedy:
-      'Bring back a replica, or add one. After `understudy config set whenAlone continue`, commits would go on without a standby, and be lost if the primary is lost.',
+      'Bring back a replica, or add one. After `understudy config set whenAlone continue`, commits would go on without a standby, and be lost if the primary is lost. Set `auto` or `block` again afterwards.',
     cleared: 'Commits on {member} no longer hang for lack of a synchronous standby.',
   },
 } as const;
