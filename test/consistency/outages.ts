@@ -153,6 +153,7 @@ export const OUTAGES = {
   // is cut off from the store soon distrusts its view, and would not be.
   'primary-runs-alone': async scene => {
     const { network, etcd, members, proxies } = scene.machines;
+    await operate(scene, 'config', 'set', 'whenAlone', 'continue');
     await network.delay(proxies[0]!, etcd, [ETCD_PORT], 400);
     await network.delay(proxies[1]!, etcd, [ETCD_PORT], 150);
     await scene.workload.waitForProgress();
@@ -165,6 +166,7 @@ export const OUTAGES = {
     await waitForCohort(scene, scene.replicas);
     await sleep(EXPOSURE_MS);
     for (const proxy of proxies) await network.removeDelay(proxy);
+    await operate(scene, 'config', 'set', 'whenAlone', 'auto');
   },
 
   'proxy-cut-from-store-and-primary': async scene => {
