@@ -8,7 +8,7 @@ export { type CloneProgress, cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { copyStoppedServer } from './datadir/copy-stopped.ts';
 export { createDataDirectoryAtomically, writeIsolatedServerSettings } from './datadir/create.ts';
-export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
+export { findSequenceOverrun, saveDivergedWalFiles } from './datadir/diverged-wal.ts';
 export {
   describeRefusedLogin,
   type ImportCutoverCommand,

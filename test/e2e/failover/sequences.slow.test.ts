@@ -81,8 +81,11 @@ const AGENT_WAITS = `SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
   WHERE NOT granted AND relation = 'pg_locks'::regclass AND query LIKE '%seqrelid%'`;
 
 /** Starts a cluster in which the advance of the database `shop` will wait for a prepared transaction. */
-async function startWithBlockedShop(replicas = 1): Promise<void> {
-  cluster = await TestCluster.start({ replicas, postgres: { max_prepared_transactions: '2' } });
+async function startWithBlockedShop(
+  replicas = 1,
+  settings: Parameters<typeof TestCluster.start>[0] = {},
+): Promise<void> {
+  cluster = await TestCluster.start({ ...settings, replicas, postgres: { max_prepared_transactions: '2' } });
   const { port } = primaryOf(await cluster.waitUntilHealthy());
   await query('postgres', 'CREATE DATABASE shop');
   await query('postgres', `CREATE TABLE posts (id serial PRIMARY KEY); ${USED_SEQUENCE}`);
@@ -123,6 +126,76 @@ it('G5: only writes to a database that is not advanced wait, and direct clients 
 
   expect(await held).toBeGreaterThan(LAST_UNSAFE_VALUE);
   expect(await warnings()).toEqual([]);
+});
+
+it('G2: a statement that was taken for a read waits too', async () => {
+  await startWithBlockedShop(1, { routing: { allowFunctions: ['allowed'] } });
+  const before = primaryOf(await cluster.waitUntilHealthy());
+  const define = (name: string, body: string): string =>
+    `CREATE OR REPLACE FUNCTION ${name}() RETURNS bigint STABLE LANGUAGE sql AS $$SELECT ${body}$$`;
+  await query('shop', `${define('allowed', "nextval('ids')")}; ${define('redefined', '1::bigint')}`);
+  await query('shop', 'CREATE VIEW replaced AS SELECT 1::bigint AS id');
+  await query('shop', 'SELECT redefined(), id FROM replaced');
+  const reads = ['SELECT allowed() AS id', 'SELECT redefined() AS id', 'SELECT id FROM replaced'];
+  const clients = await Promise.all(reads.map(() => connect('shop')));
+  const change = `${define('redefined', "nextval('ids')")}; CREATE OR REPLACE VIEW replaced AS SELECT nextval('ids') AS id`;
+  await query('shop', change, before.port);
+  const { port } = await failOverWithBlockedShop();
+
+  const held = Promise.all(clients.map((client, i) => client.query(reads[i]!)));
+  expect(await query('shop', 'SELECT id FROM items')).toEqual({ id: 7 });
+  await unblockShop(port);
+
+  for (const { rows } of await held) expect(Number(rows[0].id)).toBeGreaterThan(LAST_UNSAFE_VALUE);
+  await Promise.all(clients.map(client => client.end()));
+});
+
+/** Starts a cluster whose replica receives no more WAL, and returns its primary and a function that crashes it. */
+async function startWithStalledReplica(): Promise<{ port: number; crash: () => Promise<void> }> {
+  cluster = await TestCluster.start({ replicas: 1 });
+  await query('postgres', USED_SEQUENCE);
+  const { port, postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
+  const senders = await query('postgres', 'SELECT array_agg(pid)::text AS pids FROM pg_stat_replication', port);
+  const pids = senders!['pids']!.match(/\d+/g)!.map(Number);
+  signalAll(pids, 'SIGSTOP');
+  const crash = async (): Promise<void> => {
+    signalAll([postmasterPid!, ...pids], 'SIGKILL');
+    await cluster.waitForStatus('a new primary', ({ members, verdict }) =>
+      members.some(member => verdict !== 'no-primary' && member.role === 'primary' && member.port !== port),
+    );
+  };
+  return { port, crash };
+}
+
+it('G2: a value is not issued again although many connections waited for their WAL records', async () => {
+  const { port, crash } = await startWithStalledReplica();
+  const clients = await Promise.all(Array.from({ length: 10 }, () => connect('postgres', port)));
+  let highest = 0;
+  const draw = async (client: pg.Client): Promise<void> => {
+    for (;;) highest = Math.max(highest, Number((await client.query("SELECT nextval('ids') AS id")).rows[0].id));
+  };
+  const drawing = Promise.allSettled(clients.map(draw));
+  const waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' HAVING count(*) >= 10";
+  await until('all clients wait', () => query('postgres', waiting, port));
+
+  await crash();
+  await drawing;
+
+  expect(highest).toBeGreaterThan(LAST_UNSAFE_VALUE);
+  expect(await nextValue('postgres')).toBeGreaterThan(highest);
+  await cluster.waitUntilHealthy();
+  expect(await warnings()).toEqual([]);
+});
+
+it('G14: a primary that returns says that a bulk insert has used more values than were skipped', async () => {
+  const { port, crash } = await startWithStalledReplica();
+  const bulk = "SET synchronous_commit = local; SELECT count(nextval('ids')) FROM generate_series(1, 50000)";
+  await query('postgres', bulk, port);
+
+  await crash();
+  await cluster.waitUntilHealthy();
+
+  expect((await cluster.command('events')).stdout.replace(/\s+/g, ' ')).toMatch(/15\d\d WAL records of one sequence/);
 });
 
 it('G9: a transaction with row locks continues although the agent commits in other databases meanwhile', async () => {

@@ -24,6 +24,7 @@ import {
   cloneServer,
   findDivergedWalRange,
   findLostChange,
+  findSequenceOverrun,
   rewindServer,
   saveDivergedWalFiles,
   saveWalLocation,
@@ -259,7 +260,7 @@ async function requireNoWriteSinceDemotion(
 }
 
 async function saveDivergedWal(
-  { server, member, emit, clusterState }: ActionContext,
+  { server, member, emit, log, clusterState }: ActionContext,
   action: Pick<RejoinAction, 'fromLsn' | 'primary'>,
   endLsn: Lsn | null,
 ): Promise<void> {
@@ -281,6 +282,14 @@ async function saveDivergedWal(
       timeline: savedWal.timeline,
     },
   );
+  const overrun = await findSequenceOverrun(server.spec, savedWal).catch((error: Error) =>
+    log(`the records of sequences in the diverged WAL could not be counted: ${error.message}`),
+  );
+  if (overrun)
+    emit(
+      'sequences-not-advanced',
+      `${member} had written ${overrun.records} WAL records of one sequence that ${action.primary} never received, as a bulk insert does. A failover skips the values of ${overrun.skipped}, so that sequence may repeat values. pg_waldump --rmgr=Sequence shows the records in ${savedWal.directory}.`,
+    );
 }
 
 /** Tries to rewind the member. Returns false if a new clone is needed instead. */

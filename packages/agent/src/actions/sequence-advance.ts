@@ -6,6 +6,7 @@
 import {
   type AgentXids,
   addToXidRanges,
+  findSequenceSkipDoubt,
   formatDuration,
   type SequenceAdvanceProgress,
   type SequenceAdvanceScope,
@@ -23,7 +24,7 @@ const MAX_XID_RANGES = 64;
 /** The reports show the transaction IDs for this long after the work, for the replays that are late. */
 const XIDS_REPORTED_FOR_MS = 60_000;
 
-type Context = Pick<ActionContext, 'member' | 'server' | 'emit' | 'log' | 'now' | 'wake'>;
+type Context = Pick<ActionContext, 'member' | 'server' | 'clusterState' | 'emit' | 'log' | 'now' | 'wake'>;
 
 /** One run on one postmaster. It starts when `promotion` resolves, and ends without an event if that fails. */
 export class SequenceAdvance {
@@ -105,7 +106,7 @@ export class SequenceAdvance {
   }
 
   async #advance(scope: SequenceAdvanceScope, promotion: Promise<unknown>): Promise<'finished' | 'unfinished'> {
-    const { member, server, log, now, wake } = this.#context;
+    const { member, server, clusterState, emit, log, now, wake } = this.#context;
     const { signal } = this.#abortController;
     const startMs = now();
     const requestedAtMs = new Map<string, number>();
@@ -132,12 +133,20 @@ export class SequenceAdvance {
     };
     try {
       const options = { scope, timeoutMs: STEP_TIMEOUT_MS, signal, observer };
-      const { omittedCount, omittedExamples } = await advanceSequences(server.endpoint, options, promotion);
+      const { hasSkipped, omittedCount, omittedExamples } = await advanceSequences(server.endpoint, options, promotion);
       signal.throwIfAborted();
       log(`the sequences (${scope}) were advanced after ${Math.round(now() - startMs)} ms`);
       const more = omittedCount > omittedExamples.length ? `; and ${omittedCount - omittedExamples.length} more` : '';
       if (omittedCount > 0)
-        this.#warn(`Some sequences on ${member} were not advanced (${omittedExamples.join('; ')}${more}).`);
+        this.#warn(
+          `Some sequences on ${member} were not advanced, or not far enough (${omittedExamples.join('; ')}${more}).`,
+        );
+      const doubt = scope === 'all' && hasSkipped ? findSequenceSkipDoubt(clusterState()?.history.at(-1)) : null;
+      if (doubt !== null)
+        emit(
+          'sequences-not-advanced',
+          `The sequences on ${member} have skipped what all connections of the old primary can draw while their commits wait. It may have handed out more, because ${doubt}. Those values would be repeated.`,
+        );
       return 'finished';
     } catch (error) {
       this.#warn(`The sequences on ${member} could not be advanced: ${(error as Error).message}.`);

@@ -29,6 +29,7 @@ export * from './proxy-roster.ts';
 export * from './replication-slot.ts';
 export * from './rule.ts';
 export * from './sequence-advance.ts';
+export * from './sequence-skip.ts';
 export * from './server-report.ts';
 export * from './setting-names.ts';
 export * from './settings.ts';

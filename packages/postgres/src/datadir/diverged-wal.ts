@@ -2,13 +2,20 @@
 // transactions after a rewind or a new clone.
 
 import { join } from 'node:path';
-import { formatLsn, type Lsn, PostgresError } from '@understudy/core/cluster';
-import { isTimelineHistoryFileName, parseWalSegmentName, walSegmentStart } from '@understudy/core/wal';
+import { countSkippedRecords, formatLsn, type Lsn, PostgresError } from '@understudy/core/cluster';
+import {
+  decodeRecordBody,
+  isTimelineHistoryFileName,
+  parseWalSegmentName,
+  RMGR,
+  walSegmentStart,
+} from '@understudy/core/wal';
 import { syncDirectory, syncTree } from '@understudy/os';
 import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from '@understudy/os/fs';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readDataFilesTimeline } from '../formats/timeline-files.ts';
+import { WalDirectory } from '../formats/wal-reader.ts';
 import { readWalSegmentBytes } from '../formats/wal-segments.ts';
 
 /** How many saved copies of diverged WAL are kept. The oldest copies are removed first. */
@@ -74,6 +81,29 @@ export async function saveDivergedWalFiles(spec: ServerSpec, options: SaveDiverg
   await syncDirectory(divergedDirectory);
   await removeOldestCopies(divergedDirectory);
   return { directory, timeline, fromLsn: options.forkLsn, toLsn: control.checkpointLsn, segments, bytes };
+}
+
+/**
+ * Returns the number of records that the most used sequence has in a stopped server's saved WAL, if that is more than a
+ * failover skips. Otherwise returns null. Throws if the files cannot be read.
+ */
+export async function findSequenceOverrun(
+  { paths, provider }: ServerSpec,
+  { directory, timeline, fromLsn, segments }: DivergedWal,
+): Promise<{ readonly records: number; readonly skipped: number } | null> {
+  const { systemId, requiredStandbySettings } = await readControlFile(paths.dataDirectory);
+  const segmentBytes = await readWalSegmentBytes(directory, segments);
+  const wal = new WalDirectory(directory, [{ timeline, endLsn: null }], systemId, segmentBytes);
+  const counts = new Map<string | undefined, number>();
+  for await (const batch of wal.readBatches(fromLsn))
+    for (const record of batch) {
+      if (record.resourceManager !== RMGR.sequence) continue;
+      const sequence = decodeRecordBody(record, provider.version.major)?.blocks[0]?.relation;
+      counts.set(sequence, (counts.get(sequence) ?? 0) + 1);
+    }
+  const records = counts.values().reduce((most, count) => Math.max(most, count), 0);
+  const skipped = requiredStandbySettings === null ? 1 : countSkippedRecords(requiredStandbySettings);
+  return records > skipped ? { records, skipped } : null;
 }
 
 /**

@@ -1,7 +1,15 @@
 // Advances the sequences of a newly promoted primary past the values that the old primary may have handed out last.
 
 import { setMaxListeners } from 'node:events';
-import { SEQUENCE_REQUEST_LOCK_CLASS, type SequenceAdvanceScope } from '@understudy/core/cluster';
+import {
+  BACKEND_LIMITS,
+  countSkippedRecords,
+  planSequenceSkip,
+  SEQ_LOG_VALS,
+  SEQUENCE_REQUEST_LOCK_CLASS,
+  type SequenceAdvanceScope,
+  type SequenceSkip,
+} from '@understudy/core/cluster';
 import { WakeSignal } from '@understudy/os';
 import {
   type Endpoint,
@@ -26,12 +34,6 @@ const MAX_CACHE = 1_000_000;
 const MAX_EXAMPLES = 5;
 
 /**
- * As in sequence.c: one WAL record of a sequence covers its CACHE and this many further values. PostgreSQL hands them
- * out without waiting for that record to be flushed or sent.
- */
-const SEQ_LOG_VALS = 32;
-
-/**
  * Leaves out the databases in which applications draw no values: closed templates, the testing API's snapshots, and
  * those whose DROP DATABASE has begun (-2). A change of template1 would show in every later database.
  */
@@ -43,58 +45,99 @@ const DATABASES_SQL = `SELECT oid, datname AS name, datallowconn AS is_open FROM
 const REQUESTED_DATABASES_SQL = `SELECT DISTINCT objid AS oid FROM pg_locks
   WHERE locktype = 'advisory' AND classid = ${SEQUENCE_REQUEST_LOCK_CLASS} AND objsubid = 2`;
 
-/** Returns a condition that the sequence cannot reach its end while it is advanced from this value. */
-const hasRoomAfter = (value: string): string =>
-  `${value} + (2 * seqcache::numeric + ${SEQ_LOG_VALS}) * seqincrement BETWEEN seqmin AND seqmax`;
+const BACKEND_LIMITS_SQL = `SELECT ${BACKEND_LIMITS.map(name => `current_setting('${name}') AS ${name}`).join()}`;
 
 /**
  * Begins a transaction and returns its ID. The commit waits for the local disk, so that finished work survives a crash.
- * It need not wait for replicas: a failover advances all sequences again, and a clean switchover loses no WAL.
+ * It does not wait for the standbys, which may still be connecting; `AWAIT_STANDBYS_SQL` does that for all at once.
  */
 const buildBeginQuery = (lockTimeoutMs: number): string => `BEGIN;
   SET LOCAL synchronous_commit = local; SET LOCAL jit = off; SET LOCAL lock_timeout = ${lockTimeoutMs};
   SELECT pg_current_xact_id() AS xid`;
 
+/** Ends a transaction once the synchronous standbys have all earlier WAL. A commit waits only if it has written WAL. */
+const AWAIT_STANDBYS_SQL = `SET LOCAL synchronous_commit = on;
+  SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
+
 const LOCKED = 'another transaction has locked it';
 const NOT_CALLED = 'it was never called';
 
-/**
- * Lists the next sequences, each with the obstacle that prevents advancing it, if any. A sequence that was never
- * called, or was restarted, shows its position only to nextval.
- */
-const buildBatchQuery = (afterOid: string, scope: SequenceAdvanceScope): string => `
-  SELECT seqrelid AS oid, seqrelid::regclass AS name, CASE
-      WHEN seqrelid IN (SELECT relation FROM pg_locks
-        WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-          AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))
-        THEN '${LOCKED}'
-      WHEN ${scope === 'copied'} AND pg_sequence_last_value(seqrelid) IS NULL THEN '${NOT_CALLED}'
-      WHEN seqcache > ${MAX_CACHE} THEN 'its CACHE is above ${MAX_CACHE}'
-      WHEN seqcycle THEN NULL
-      WHEN NOT (SELECT ${hasRoomAfter('drawn')} FROM coalesce(pg_sequence_last_value(seqrelid),
-          CASE WHEN ${hasRoomAfter('seqstart')} THEN nextval(seqrelid) ELSE seqstart END) drawn)
-        THEN 'it has too few values left'
-    END AS obstacle
-  FROM (SELECT * FROM pg_sequence
-    WHERE seqrelid > ${afterOid}::oid AND (SELECT relpersistence FROM pg_class WHERE oid = seqrelid) = 'p'
-    ORDER BY seqrelid LIMIT ${SEQUENCES_PER_TRANSACTION}) batch
-  ORDER BY seqrelid`;
+const TOO_FEW_VALUES = 'it has too few values left';
+
+const isLocked = (condition: string): string => `seqrelid IN (SELECT relation FROM pg_locks
+  WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND relation IS NOT NULL
+    AND ${condition})`;
+
+/** Such a column is full long before a sequence of a wider type is. */
+const FILLS_SMALLINT_SQL = `EXISTS (SELECT FROM pg_depend JOIN pg_attrdef d ON d.oid = objid
+  JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+  WHERE (refclassid, refobjid, classid, atttypid)
+    = ('pg_class'::regclass, seqrelid, 'pg_attrdef'::regclass, 'int2'::regtype) OFFSET 0)`;
+const SMALLINT_MAX = 32_767n;
 
 /**
- * Advances the sequences, and commits. The query uses nextval, which unlike setval can never move a sequence backwards
- * while other sessions use it. The call after DISCARD takes a whole CACHE of values, so the number of calls does not
+ * Lists the next sequences, each with its state or with the obstacle that prevents advancing it. A sequence that was
+ * never called, or was restarted, shows its position only after nextval. `last_value` is null if it is too small for
+ * that call.
+ */
+const buildBatchQuery = (afterOid: string, scope: SequenceAdvanceScope): string => `
+  WITH batch AS MATERIALIZED (
+    SELECT *, CASE
+        WHEN ${isLocked("mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')")}
+          THEN '${LOCKED}'
+        WHEN ${scope === 'copied'} AND pg_sequence_last_value(seqrelid) IS NULL THEN '${NOT_CALLED}'
+        WHEN seqcache > ${MAX_CACHE} THEN 'its CACHE is above ${MAX_CACHE}'
+      END AS obstacle,
+      ${isLocked('pid <> pg_backend_pid()')} AS is_in_use
+    FROM (SELECT * FROM pg_sequence
+      WHERE seqrelid > ${afterOid}::oid AND (SELECT relpersistence FROM pg_class WHERE oid = seqrelid) = 'p'
+      ORDER BY seqrelid LIMIT ${SEQUENCES_PER_TRANSACTION}) next)
+  SELECT *, seqrelid AS oid, seqrelid::regclass AS name, ${FILLS_SMALLINT_SQL} AS fills_smallint, CASE
+      WHEN obstacle IS NOT NULL THEN NULL
+      WHEN pg_sequence_last_value(seqrelid) IS NOT NULL THEN pg_sequence_last_value(seqrelid)
+      WHEN NOT seqcycle
+        AND seqstart + (2 * seqcache::numeric + ${SEQ_LOG_VALS}) * seqincrement NOT BETWEEN seqmin AND seqmax THEN NULL
+      WHEN nextval(seqrelid) IS NOT NULL THEN pg_sequence_last_value(seqrelid)
+    END AS last_value
+  FROM batch ORDER BY seqrelid`;
+
+function planSkip(row: Row, records: number): SequenceSkip {
+  if (row['last_value'] === null) return { kind: 'none', isComplete: false };
+  const read = (column: string): bigint => BigInt(row[column]!);
+  const [lastValue, max] = [read('last_value'), read('seqmax')];
+  const endsWithColumn = row['fills_smallint'] === 't' && lastValue < SMALLINT_MAX && SMALLINT_MAX < max;
+  const sequence = {
+    lastValue,
+    increment: read('seqincrement'),
+    min: read('seqmin'),
+    max: endsWithColumn ? SMALLINT_MAX : max,
+    cache: read('seqcache'),
+    cycles: row['seqcycle'] === 't',
+    isInUse: row['is_in_use'] === 't',
+  };
+  return planSequenceSkip(sequence, records);
+}
+
+/**
+ * Skips the values, and commits. The call after DISCARD takes a whole CACHE of values, so the number of calls need not
  * grow with the CACHE.
  */
-function buildAdvanceQuery(oids: readonly string[]): string {
-  const sequences = `unnest('{${oids.join()}}'::oid[]) sequence`;
-  return `SELECT count(nextval(sequence)) FROM ${sequences}, generate_series(1, ${SEQ_LOG_VALS});
+function buildAdvanceQuery(skips: readonly (SequenceSkip & { readonly oid: string })[]): string {
+  const toRows = (pairs: readonly (readonly [string, bigint])[]): string =>
+    `unnest('{${pairs.map(([oid]) => oid).join()}}'::oid[], '{${pairs.map(([, n]) => n).join()}}'::int8[]) s(sequence, n)`;
+  const jumps = toRows(skips.flatMap(skip => (skip.kind === 'setval' ? [[skip.oid, skip.distance] as const] : [])));
+  const calls = toRows(skips.flatMap(skip => (skip.kind === 'nextval' ? [[skip.oid, skip.calls] as const] : [])));
+  return `SELECT count(setval(sequence, pg_sequence_last_value(sequence) + n)) FROM ${jumps};
+    SELECT count(nextval(sequence)) FROM ${calls}, generate_series(1, n);
     DISCARD SEQUENCES;
-    SELECT count(nextval(sequence)) FROM ${sequences};
+    SELECT count(nextval(sequence)) FROM ${calls};
     COMMIT`;
 }
 
 export interface AdvancedSequences {
-  /** The number of databases and single sequences that could not be advanced. */
+  /** False if there was no sequence to advance. */
+  readonly hasSkipped: boolean;
+  /** The number of databases and single sequences that could not be advanced, or not far enough. */
   readonly omittedCount: number;
   /** The first of those, each with its reason. */
   readonly omittedExamples: readonly string[];
@@ -106,7 +149,7 @@ export interface AdvanceObserver {
   onStart(nextXid: bigint): void;
   /** Called before each transaction of the work gets its ID. The promise rejects if the ID stays unknown. */
   onTransaction(xid: Promise<bigint>): void;
-  /** Called once for each database that a router has asked for, when the work will not touch it any more. */
+  /** Called once for each database that a router has asked for, when the standbys have all work on it. */
   onReady(databaseOid: string): void;
   /** Called repeatedly for each database that a router has asked for, until it is ready. */
   onPending(databaseOid: string, name: string): void;
@@ -123,12 +166,23 @@ interface AdvanceOptions {
 /** A database or a sequence. */
 type Row = QueryRow<'oid' | 'name'>;
 /** Runs statements, and returns the rows of the last. */
-type Query = (text: string) => Promise<readonly Row[]>;
+type Query = (text: string, limit?: { readonly timeoutMs: null }) => Promise<readonly Row[]>;
+
+/** What the work in all databases shares. */
+interface Work extends AdvanceOptions {
+  /** The number of WAL records whose values each sequence skips. */
+  readonly records: number;
+  omit(description: string): void;
+  /** Called after a transaction that may have skipped values. */
+  recordSkip(): void;
+}
 
 /**
- * Makes each sequence of a new primary skip the values of one WAL record. The old primary may have handed those out
- * although the record never reached the new primary. Routers replay interrupted transactions with the values obtained
- * from the old primary, so the same value would be used twice. A second call only skips more values.
+ * Makes each sequence of a new primary skip the values that the old primary may have handed out, although their WAL
+ * records never reached the new primary (`planSequenceSkip`). A second call only skips more values.
+ *
+ * No database is ready until the synchronous standbys have its skip. The next failover would otherwise start from the
+ * old position, and end among the values that this primary has handed out.
  *
  * The work begins when `promotion` resolves, and the first connections are opened before that. A failure in one
  * database does not affect the others, and is part of the result. Throws the promotion's error, the signal's reason,
@@ -146,24 +200,34 @@ export async function advanceSequences(
   const omit = (description: string): void => {
     if (++omittedCount <= MAX_EXAMPLES) omittedExamples.push(description);
   };
-  const advance = async (database: Row): Promise<void> => {
+  let [skipCount, replicatedCount] = [0, 0];
+  const advance = async (database: Row, records: number): Promise<void> => {
     const { name } = database;
+    const work = { ...options, records, omit, recordSkip: () => void (skipCount += 1) };
     if (database['is_open'] === 't')
       await sessions
-        .use(database, query => advanceInDatabase(query, name, options, omit))
+        .use(database, query => advanceInDatabase(query, name, work))
         .catch((error: Error) => omit(`database ${name}: ${error.message}`));
     else if (options.scope === 'all') omit(`database ${name}: it allows no connections`);
+  };
+  // This wait has no limit, because no client can commit without the standbys either.
+  const awaitStandbys = async (query: Query): Promise<void> => {
+    if (replicatedCount === skipCount) return;
+    replicatedCount = skipCount;
+    await beginTransaction(query, options);
+    await query(AWAIT_STANDBYS_SQL, { timeoutMs: null });
   };
   try {
     await sessions.openEarly();
     await promotion;
     await sessions.use(null, async query => {
       options.observer?.onStart(BigInt(getFirstRow(await query(XID_BOUNDARY_SQL))['xid']!));
-      await visitDatabases(query, advance, options);
+      const records = options.scope === 'all' ? countSkippedRecords(getFirstRow(await query(BACKEND_LIMITS_SQL))) : 1;
+      await visitDatabases(query, database => advance(database, records), awaitStandbys, options);
     });
     // A server that is shutting down ends its walsenders last, but refuses logins at once.
     if (omittedCount > 0) await sessions.use(null, async () => undefined);
-    return { omittedCount, omittedExamples };
+    return { hasSkipped: skipCount > 0, omittedCount, omittedExamples };
   } finally {
     sessions.closeUnused();
   }
@@ -171,11 +235,13 @@ export async function advanceSequences(
 
 /**
  * Calls `visit`, which must not reject, once for each database: first for those that routers ask for. That includes
- * the databases that appear meanwhile, because they may be copies of one that was not visited yet.
+ * the databases that appear meanwhile, because they may be copies of one that was not visited yet. `settle` is called
+ * before a visited database is reported as ready, and at the end.
  */
 async function visitDatabases(
   query: Query,
   visit: (database: Row) => Promise<void>,
+  settle: (query: Query) => Promise<void>,
   { signal, observer }: AdvanceOptions,
 ): Promise<void> {
   const [known, ready] = [new Set<string>(), new Set<string>()];
@@ -200,14 +266,17 @@ async function visitDatabases(
         if (!known.has(database.oid)) waiting.set(database.oid, database);
         known.add(database.oid);
       }
-    if (wasIdle && waiting.size === 0) return;
+    const isFinished = wasIdle && waiting.size === 0;
+    const visited = requested.filter(oid => !waiting.has(oid) && !running.has(oid));
+    if (isFinished || visited.length > 0) await settle(query);
+    if (isFinished) return;
+    for (const oid of visited) {
+      ready.add(oid);
+      observer?.onReady(oid);
+    }
     for (const oid of requested) {
       const database = waiting.get(oid) ?? running.get(oid);
-      if (database === undefined) {
-        ready.add(oid);
-        observer?.onReady(oid);
-        continue;
-      }
+      if (database === undefined) continue;
       if (waiting.has(oid) && running.size < CONCURRENT_DATABASES) start(database);
       observer?.onPending(oid, database.name);
     }
@@ -219,26 +288,30 @@ async function visitDatabases(
   }
 }
 
-async function advanceInDatabase(
-  query: Query,
-  database: string,
-  { scope, timeoutMs, observer }: AdvanceOptions,
-  omit: (description: string) => void,
-): Promise<void> {
+async function beginTransaction(query: Query, { timeoutMs, observer }: AdvanceOptions): Promise<void> {
+  // The server gives up first, because a backend that waits for a lock would not notice the closed connection.
+  const xid = query(buildBeginQuery(Math.ceil(timeoutMs / 2))).then(rows => BigInt(getFirstRow(rows)['xid']!));
+  observer?.onTransaction(xid);
+  await xid;
+}
+
+async function advanceInDatabase(query: Query, database: string, work: Work): Promise<void> {
   for (let afterOid = '0'; ;) {
-    // The server gives up first, because a backend that waits for a lock would not notice the closed connection.
-    const xid = query(buildBeginQuery(Math.ceil(timeoutMs / 2))).then(rows => BigInt(getFirstRow(rows)['xid']!));
-    observer?.onTransaction(xid);
-    await xid;
-    const batch = await query(buildBatchQuery(afterOid, scope));
+    await beginTransaction(query, work);
+    const batch = await query(buildBatchQuery(afterOid, work.scope));
     if (batch.length === 0) return;
-    const due = scope === 'all' ? batch : await filterCopiedSequences(query, batch);
-    for (const { name, obstacle } of due) if (obstacle) omit(`${name} in database ${database}: ${obstacle}`);
-    await query(buildAdvanceQuery(due.filter(({ obstacle }) => !obstacle).map(({ oid }) => oid)));
+    const due = work.scope === 'all' ? batch : await filterCopiedSequences(query, batch);
+    const skips = due.map(row => ({ ...planSkip(row, work.records), oid: row.oid }));
+    for (const [i, row] of due.entries())
+      if (!skips[i]!.isComplete) work.omit(`${row.name} in database ${database}: ${describeObstacle(row)}`);
+    await query(buildAdvanceQuery(skips)).finally(() => due.length > 0 && work.recordSkip());
     if (batch.length < SEQUENCES_PER_TRANSACTION) return;
     afterOid = batch.at(-1)!.oid;
   }
 }
+
+const describeObstacle = ({ obstacle, is_in_use: isInUse }: Row): string =>
+  obstacle ?? (isInUse === 't' ? `it is in use, or ${TOO_FEW_VALUES}` : TOO_FEW_VALUES);
 
 /**
  * Returns the sequences that may be behind the old primary's although no WAL was lost, and those that cannot be read.
@@ -290,7 +363,7 @@ class Sessions {
     this.#early.delete(database?.oid);
     const connection = early?.isClosed === false ? early : await this.#open(database);
     try {
-      return await work(text => this.#query(connection, text));
+      return await work((text, limit) => this.#query(connection, text, limit));
     } finally {
       connection.close();
     }
@@ -304,7 +377,8 @@ class Sessions {
     return openConnection({ ...this.#endpoint, ...(database && { database: database.name }) }, this.#options);
   }
 
-  async #query(connection: ReusableConnection, text: string): Promise<readonly Row[]> {
-    return (await connection.runWithTimeout(this.#options, () => connection.query<'oid' | 'name'>(text))).at(-1) ?? [];
+  async #query(connection: ReusableConnection, text: string, limit?: Parameters<Query>[1]): Promise<readonly Row[]> {
+    const run = () => connection.query<'oid' | 'name'>(text);
+    return (await connection.runWithTimeout({ ...this.#options, ...limit }, run)).at(-1) ?? [];
   }
 }

@@ -84,7 +84,9 @@ export class MultiplexedReader implements MultiplexedReadListener {
     speculativeRead: SpeculativeRead | null = null,
   ): DispatchResult | null {
     const { context, backends, sendContext, recordRoute } = this.#components;
-    const { term } = context.topologyTracker.topology;
+    const { term, sequenceAdvance } = context.topologyTracker.topology;
+    // A lane would bypass `SequenceWait`.
+    if (role === 'primary' && sequenceAdvance !== undefined) return null;
 
     this.#speculativeRead = speculativeRead;
     const last = this.#target;

@@ -9,7 +9,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 import type { AwaitedDatabase } from '../topology/sequence-gate.ts';
 import type { RequestPlan } from './plan/plan-request.ts';
 
-type Components = SessionComponents<'context' | 'database' | 'state' | 'inFlight'>;
+type Components = SessionComponents<'context' | 'catalog' | 'database' | 'state' | 'inFlight'>;
 
 /** The waits of one session during one term. */
 export class SequenceWait {
@@ -33,7 +33,8 @@ export class SequenceWait {
       description.mayWrite ||
       description.mayWriteDespiteClassification ||
       !request.complete ||
-      (state.needsReplay && state.transactionMayHaveWritten);
+      (state.needsReplay && state.transactionMayHaveWritten) ||
+      this.#mayBeMistakenForRead(request);
     if (!mayDraw) return null;
     // All are asked for at once.
     const held = [this.#database, ...this.#getSubjects(request)].filter(each => !context.sequenceGate.admits(each));
@@ -46,6 +47,19 @@ export class SequenceWait {
     context.stats.holdFailures['timed-out'] += 1;
     const failure = noPrimaryError(`the sequences of the database ${held[0]!.name} are not advanced yet`);
     return this.#waiter.blockOn(this.#waiter.abortStatement(request, failure));
+  }
+
+  /**
+   * A replica refuses a write that was taken for a read, but the primary runs it. The router may have been told to
+   * trust a function, or may not know yet that a definition has changed.
+   */
+  #mayBeMistakenForRead({ texts, arrivedAtMs }: ClientRequest): boolean {
+    const { catalog } = this.#components;
+    const { snapshot } = catalog.lookup;
+    return texts.some(({ parsed: { referencedNames: names } }) => {
+      if (names.relations.length + names.functions.length + names.operators.length === 0) return false;
+      return !catalog.confirmChangesUntil(arrivedAtMs) || (snapshot?.getReach(names).runsFunctions ?? true);
+    });
   }
 
   #getSubjects(request: ClientRequest): readonly AwaitedDatabase[] {

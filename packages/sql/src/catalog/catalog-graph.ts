@@ -69,6 +69,8 @@ const toFunctionId = (id: string): string => (id.startsWith('h') ? `f${id.slice(
 export interface ReadReach {
   /** The OIDs of the partitioned tables. */
   readonly partitionedTables: readonly string[];
+  /** True if a function that is not built in may run. */
+  readonly runsFunctions: boolean;
   /** True if a function reads tables. It plans each query when it gets there, long after the snapshot was taken. */
   readonly plansWhileRunning: boolean;
   /** The settings that functions set. */
@@ -130,19 +132,25 @@ export class CatalogGraph {
     const start = toKey(role, id);
     const known = this.#reaches.get(start);
     if (known !== undefined) return known;
-    const reach = { partitionedTables: [] as string[], plansWhileRunning: false, settingNames: [] as string[] };
+    const reach = {
+      partitionedTables: [] as string[],
+      runsFunctions: false,
+      plansWhileRunning: false,
+      settingNames: [] as string[],
+    };
     const isRelation = (node: string): boolean =>
       node === ANY_RELATION || node.startsWith(NameNode.read) || this.index.relations.get(node) !== undefined;
     const visited = new Set([start]);
     for (const key of visited) {
       const [, node] = fromKey(key);
       if (this.index.partitionedTables.has(node)) reach.partitionedTables.push(node.slice(1));
-      const analysis = this.index.functions.get(toFunctionId(node))?.analysis;
+      const code = this.index.functions.get(toFunctionId(node));
+      const analysis = code?.analysis;
+      reach.runsFunctions ||= code !== undefined;
       if (analysis)
         reach.settingNames.push(...analysis.settingNames, ...listSettingsOfHelperCalls(this.index, analysis));
       for (const to of this.#describe(...fromKey(key)).dependencies) {
-        reach.plansWhileRunning ||=
-          this.index.functions.get(toFunctionId(node)) !== undefined && isRelation(fromKey(to)[1]);
+        reach.plansWhileRunning ||= code !== undefined && isRelation(fromKey(to)[1]);
         visited.add(to);
       }
     }

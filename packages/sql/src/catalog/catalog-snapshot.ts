@@ -181,6 +181,7 @@ export class CatalogSnapshot implements CatalogLookup {
     ].map(id => this.#graph.getReach(this.#role, id));
     const reach = {
       partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
+      runsFunctions: parts.some(part => part.runsFunctions),
       plansWhileRunning: parts.some(part => part.plansWhileRunning),
       settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
     };

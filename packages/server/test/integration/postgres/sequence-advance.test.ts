@@ -1,4 +1,10 @@
-import { SEQUENCE_REQUEST_LOCK_CLASS, type SequenceAdvanceScope, withoutAgentXids } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  SEQUENCE_REQUEST_LOCK_CLASS,
+  type SequenceAdvanceScope,
+  type TermRecord,
+  withoutAgentXids,
+} from '@understudy/core/cluster';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
 import {
   CREDENTIALS,
@@ -13,6 +19,11 @@ import { until } from '../../../../../test/support/wait.ts';
 import { SequenceAdvance } from '../../../../agent/src/actions/sequence-advance.ts';
 
 const REQUEST = `pg_advisory_lock_shared(${SEQUENCE_REQUEST_LOCK_CLASS}, oid::int4)`;
+
+/** One WAL record for each of the server's 30 connections, 8 workers and 32 walsenders, and one more. */
+const RECORDS = 71;
+/** The next value of a default sequence that has returned 1, or was never called. */
+const NEXT = 2 + RECORDS * 33;
 
 let sandbox: Sandbox;
 let n1: TestMember;
@@ -32,12 +43,14 @@ function start(
   maxWaitMs = 600_000,
   promotion: Promise<unknown> = Promise.resolve(),
   scope: SequenceAdvanceScope = 'all',
+  history: readonly Partial<TermRecord>[] = [],
 ): SequenceAdvance {
   warnings = [];
   const emit = (_kind: string, message: string): void => void warnings.push(message);
   const ignore = (): void => undefined;
+  const clusterState = () => ({ history }) as ClusterState;
   return new SequenceAdvance(
-    { member: 'n1', server: n1.server, emit, log: ignore, wake: ignore, now: Date.now },
+    { member: 'n1', server: n1.server, clusterState, emit, log: ignore, wake: ignore, now: Date.now },
     scope,
     promotion,
     maxWaitMs,
@@ -60,15 +73,14 @@ const untilBlocked = (count = 1) =>
   until('the work waits', async () => (await sql(n1, 'SELECT FROM pg_locks WHERE NOT granted')).length >= count);
 
 test.each([
-  ['', "nextval('s')", 35],
-  ['', '1', 35],
-  ['', "setval('s', 500, false)", 534],
-  ['INCREMENT -10', "nextval('s')", -341],
-  ['CACHE 20', "nextval('s')", 81],
-  ['CACHE 1000000', "nextval('s')", 3_000_001],
-  ['CYCLE', "nextval('s')", 35],
-  ['MAXVALUE 10 CYCLE', "nextval('s')", 5],
-  ['MAXVALUE 35', "nextval('s')", 35],
+  ['', "nextval('s')", NEXT],
+  ['', '1', NEXT],
+  ['', "setval('s', 500, false)", 499 + NEXT],
+  ['INCREMENT -10', "nextval('s')", 9 - 10 * NEXT],
+  ['CACHE 20', "nextval('s')", 21 + RECORDS * 52],
+  ['CACHE 1000000', "nextval('s')", 1_000_001 + RECORDS * 1_000_032],
+  ['CYCLE', "nextval('s')", NEXT],
+  ['MAXVALUE 1000000 CYCLE', "setval('s', 999990)", RECORDS * 33 - 9],
 ])('a sequence with "%s" after %s continues at %d', async (options, use, expected) => {
   await inShop(`CREATE SEQUENCE s ${options}; SELECT ${use}`);
   await start().ended;
@@ -76,6 +88,11 @@ test.each([
 });
 
 test.each([
+  ['AS smallint', "nextval('s')", 2049],
+  ["; CREATE TABLE t (id smallint DEFAULT nextval('s'))", "nextval('s')", 2049],
+  ['MAXVALUE 1000 CYCLE', "nextval('s')", 64],
+  ['MAXVALUE 10 CYCLE', "nextval('s')", 2],
+  ['MAXVALUE 35', "nextval('s')", 35],
   ['MAXVALUE 34', "nextval('s')", 2],
   ['MAXVALUE 34', '1', 1],
   ['MAXVALUE 100', "setval('s', 90, false)", 91],
@@ -84,8 +101,42 @@ test.each([
 ])('a sequence with "%s" after %s is reported and not used up', async (options, use, expected) => {
   await inShop(`CREATE SEQUENCE s ${options}; SELECT ${use}; CREATE SEQUENCE other`);
   await start().ended;
-  expect([await nextValue(), await nextValue('other')]).toEqual([expected, 35]);
+  expect([await nextValue(), await nextValue('other')]).toEqual([expected, NEXT]);
   expect(warnings).toEqual([expect.stringContaining('(public.s in database shop: it has too few values left)')]);
+});
+
+test('a sequence that another client is using is advanced too', async () => {
+  await inShop('CREATE SEQUENCE s');
+  const client = await connect(n1, 'postgres', CREDENTIALS.superuser, 'shop');
+  await client.query("BEGIN; SELECT nextval('s')");
+  await start().ended;
+  await client.end();
+  expect([await nextValue(), warnings]).toEqual([NEXT, []]);
+});
+
+test('G2: no database is ready until the synchronous standbys have its skip', async () => {
+  await inShop('CREATE SEQUENCE s');
+  const router = await connect(n1, 'postgres', CREDENTIALS.superuser);
+  await router.query(`SELECT ${REQUEST} FROM pg_database WHERE datname = 'shop'`);
+  await n1.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
+  const advance = start();
+  const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+  await until('a wait or the end', async () => advance.state === 'finished' || (await sql(n1, waits)).length > 0);
+  const meanwhile = [advance.state, advance.progress];
+  await n1.server.setSynchronousNames({ kind: 'none' }, 60_000);
+  await advance.ended;
+  await router.end();
+  expect([meanwhile, advance.state]).toEqual([['unfinished', { readyDatabases: [] }], 'finished']);
+});
+
+test.each([
+  [{ trigger: 'primary-exited', isLossless: true }, []],
+  [{ trigger: 'primary-lost', isLossless: true }, [expect.stringContaining('bulk insert')]],
+  [{ trigger: 'primary-exited', isLossless: false }, [expect.stringContaining('waited for no standby')]],
+] as const)('after the election %j, an event says whether the skip may be too short', async (record, expected) => {
+  await inShop('CREATE SEQUENCE s');
+  await start(600_000, Promise.resolve(), 'all', [record]).ended;
+  expect(warnings).toEqual(expected);
 });
 
 test('a sequence with a CACHE above the limit is reported and not called', async () => {
@@ -100,7 +151,7 @@ test('more sequences than the lock table holds are advanced', { tags: 'slow' }, 
     await inShop(Array.from({ length: 100 }, (_, i) => `CREATE SEQUENCE s${batch}_${i}`).join(';'));
   await expect(inShop('SELECT count(pg_sequence_last_value(seqrelid)) FROM pg_sequence')).rejects.toThrow('shared');
   await start().ended;
-  expect([await nextValue('s0_0'), await nextValue('s15_0'), await nextValue('s29_99')]).toEqual([35, 35, 35]);
+  expect([await nextValue('s0_0'), await nextValue('s15_0'), await nextValue('s29_99')]).toEqual([NEXT, NEXT, NEXT]);
   expect(warnings).toEqual([]);
 });
 
@@ -110,7 +161,7 @@ test("the settings and functions of a database's owner have no effect", async ()
     ALTER DATABASE shop SET default_transaction_read_only = on; ALTER DATABASE shop CONNECTION LIMIT 0 IS_TEMPLATE true`);
   await start().ended;
   await sql(n1, 'ALTER DATABASE shop RESET ALL; ALTER DATABASE shop IS_TEMPLATE false');
-  expect([await nextValue(), warnings]).toEqual([35, []]);
+  expect([await nextValue(), warnings]).toEqual([NEXT, []]);
 });
 
 test('a sequence that a prepared transaction has locked is reported, and the others are advanced', async () => {
@@ -118,7 +169,7 @@ test('a sequence that a prepared transaction has locked is reported, and the oth
   await inShop("BEGIN; ALTER SEQUENCE s CACHE 2; PREPARE TRANSACTION 'blocker'");
   await start().ended;
   await inShop("ROLLBACK PREPARED 'blocker'");
-  expect(await nextValue('other')).toBe(35);
+  expect(await nextValue('other')).toBe(NEXT);
   expect(warnings).toEqual([expect.stringContaining('public.s in database shop: another transaction has locked it')]);
 });
 
@@ -129,7 +180,7 @@ test('a database that appears during the promotion is advanced', async () => {
     await sql(n1, 'CREATE SEQUENCE s', 'late');
   });
   await start(600_000, promotion).ended;
-  expect(await sql(n1, "SELECT nextval('s')::int AS id", 'late')).toEqual([{ id: 35 }]);
+  expect(await sql(n1, "SELECT nextval('s')::int AS id", 'late')).toEqual([{ id: NEXT }]);
 });
 
 test('a database that is half dropped is ignored', async () => {
@@ -156,7 +207,7 @@ test('at the limit of the wait for all databases or for one, an event says so an
   await until('the wait for one ends', () => advance.progress?.readyDatabases.length);
   await Promise.all([router.end(), unblock()]);
   await advance.ended;
-  expect([await nextValue(), advance.state, advance.progress]).toEqual([35, 'finished', null]);
+  expect([await nextValue(), advance.state, advance.progress]).toEqual([NEXT, 'finished', null]);
   expect(warnings).toEqual([
     expect.stringContaining('clients that bypass the routers wait no longer'),
     expect.stringMatching(/database shop .* its clients wait no longer/),
@@ -199,10 +250,10 @@ test('a database that a router asks for overtakes the others, and a copy that ap
 
   expect(advance.progress).toEqual({ readyDatabases: [rows[1].oid] });
   const draw = async (name: string) => (await sql(n1, "SELECT nextval('s')::int AS id", name))[0]?.['id'];
-  expect(await draw('wanted')).toBe(35);
+  expect(await draw('wanted')).toBe(NEXT);
   await Promise.all([router.end(), ...unblocks.map(unblock => unblock())]);
   await advance.ended;
-  expect([await draw('copy'), warnings]).toEqual([35, []]);
+  expect([await draw('copy'), warnings]).toEqual([NEXT, []]);
   for (const name of [...databases, 'copy']) await sql(n1, `DROP DATABASE ${name}`);
 });
 
