@@ -2,16 +2,20 @@
 
 import pg from 'pg';
 import { ServiceCluster } from '../chaos/service-cluster.ts';
-import { primaryOf, UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { primaryOf } from '../support/cluster.ts';
 import { expectSuccess } from '../support/program.ts';
 import { isSettled } from '../support/settled.ts';
 import { type ConsistencyCluster, DELAY_MS } from './disturb.ts';
 
 /** Member services cannot simulate lag, so the last member is a delayed replica throughout. */
-export async function startBalancedCluster(replicas: number, proxies: number): Promise<ConsistencyCluster> {
+export async function startBalancedCluster(
+  replicas: number,
+  proxies: number,
+  bin: string,
+): Promise<ConsistencyCluster> {
   const settings = (name: string): object =>
     name === `n${replicas + 1}` ? { applyDelayMs: DELAY_MS, readWeight: 100 } : {};
-  const cluster = await ServiceCluster.start(replicas, UNDERSTUDY_BIN, { proxies, settings });
+  const cluster = await ServiceCluster.start(replicas, bin, { proxies, settings });
   return {
     url: cluster.url,
     httpPort: cluster.apis[0]!.httpPort,

@@ -1,13 +1,22 @@
 // Checks the consistency levels on a real cluster under lag, recovery conflicts and failovers.
 //
-//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3]
+//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--against CHECKOUT]
 //
 // `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
 // `--proxies 2` runs that many proxies of two workers each behind HAProxy. The check of outages follows, in which
-// two proxies on several machines serve `strong` reads while the primary is away. `--only levels` and `--only outages`
-// run one of the two parts, and `--only NAME,NAME` runs those faults of `outages.ts`.
+// two proxies on several machines serve `strong` reads while the primary is away. Where it can, the check ends with the
+// faults of whole machines. `--only` takes the parts `levels`, `outages` and `machines`, and single faults of the last
+// two.
 
+import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
+import {
+  ALL_WHOLE_MACHINE_FAULTS,
+  selectWholeMachineFaults,
+  WHOLE_MACHINE_FAULTS,
+  type WholeMachineFault,
+} from '../machines/whole-machine-faults.ts';
+import { canRunWholeMachines, runWholeMachineFaults } from '../machines/whole-machine-run.ts';
 import { delayRouters } from '../network/delay.ts';
 import { CHECKED_LEVELS } from './checker.ts';
 import { isOutageName, OUTAGES, type OutageName } from './outages.ts';
@@ -21,10 +30,13 @@ const { values } = parseArgs({
     replicas: { type: 'string', default: '3' },
     proxies: { type: 'string', default: '1' },
     only: { type: 'string' },
+    /** Runs the clusters of another built checkout. */
+    against: { type: 'string' },
     'delay-ms': { type: 'string' },
   },
 });
 
+const bin = values.against && join(resolve(values.against), 'packages/server/bin/understudy.mjs');
 const onLine = (line: string): void => void process.stderr.write(`${line}\n`);
 
 async function checkLevels(): Promise<boolean> {
@@ -34,6 +46,7 @@ async function checkLevels(): Promise<boolean> {
     durationMs: Number(values.minutes) * 60_000,
     replicas: Number(values.replicas),
     proxies: Number(values.proxies),
+    bin,
     onLine,
   });
   process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
@@ -56,7 +69,7 @@ async function checkLevels(): Promise<boolean> {
 }
 
 async function checkOutages(names: readonly OutageName[]): Promise<boolean> {
-  const report = await runOutages(names, onLine);
+  const report = await runOutages(names, onLine, bin);
   process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
   const answered = report.outages.reduce((sum, { readsWithoutPrimary }) => sum + readsWithoutPrimary, 0);
   onLine(`\n${answered} reads were answered while the primary was away`);
@@ -64,17 +77,31 @@ async function checkOutages(names: readonly OutageName[]): Promise<boolean> {
   return report.problems.length === 0;
 }
 
-const parts = values.only?.split(',') ?? (Number(values.proxies) > 1 ? ['levels', 'outages'] : ['levels']);
+async function checkWholeMachines(faults: readonly WholeMachineFault[]): Promise<boolean> {
+  const report = await runWholeMachineFaults(faults, { bin, onLine });
+  process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
+  return report.problems.length === 0;
+}
+
+const { selected: machineFaults, others: parts } = selectWholeMachineFaults(
+  values.only?.split(',') ?? [
+    'levels',
+    ...(Number(values.proxies) > 1 ? ['outages'] : []),
+    ...(canRunWholeMachines() ? [ALL_WHOLE_MACHINE_FAULTS] : []),
+  ],
+);
+const faultNames = Object.keys({ ...OUTAGES, ...WHOLE_MACHINE_FAULTS });
 const outages = parts
   .filter(part => part !== 'levels')
   .flatMap(part => (part === 'outages' ? Object.keys(OUTAGES) : [part]))
   .map(name => {
-    if (!isOutageName(name)) throw new Error(`unknown fault ${name}; there are ${Object.keys(OUTAGES).join(', ')}`);
+    if (!isOutageName(name)) throw new Error(`unknown fault ${name}; there are ${faultNames.join(', ')}`);
     return name;
   });
 const results = [
   !parts.includes('levels') || (await checkLevels()),
   outages.length === 0 || (await checkOutages(outages)),
+  machineFaults.length === 0 || (await checkWholeMachines(machineFaults)),
 ];
 const isClean = results.every(Boolean);
 onLine(isClean ? '\nevery promise was kept' : '\nPROMISES WERE BROKEN');

@@ -2,7 +2,6 @@
 
 import { Machines } from '../machines/machines.ts';
 import { primaryOf } from '../support/cluster.ts';
-import { isSettled } from '../support/settled.ts';
 import { OutageWorkload, type ProxyIndex } from './outage-workload.ts';
 import { OUTAGES, type OutageName } from './outages.ts';
 
@@ -40,11 +39,12 @@ export interface OutagesReport {
 export async function runOutages(
   names: readonly OutageName[],
   onLine: (line: string) => void = () => undefined,
+  bin?: string,
 ): Promise<OutagesReport> {
   const reports: OutagesReport[] = [];
   for (const settings of new Set(names.map(name => OWN_SETTINGS[name]))) {
     const group = names.filter(name => OWN_SETTINGS[name] === settings);
-    reports.push(await runOnOneCluster(group, { ...SETTINGS, ...settings }, onLine));
+    reports.push(await runOnOneCluster(group, { ...SETTINGS, ...settings }, onLine, bin));
   }
   return {
     outages: reports.flatMap(({ outages }) => outages),
@@ -57,8 +57,9 @@ async function runOnOneCluster(
   names: readonly OutageName[],
   settings: Readonly<Record<string, string>>,
   onLine: (line: string) => void,
+  bin: string | undefined,
 ): Promise<OutagesReport> {
-  const machines = await Machines.start(settings);
+  const machines = await Machines.start(settings, 'one-clock', bin);
   const workload = new OutageWorkload(machines);
   try {
     await workload.start();
@@ -87,7 +88,7 @@ async function runOutage(
   outage: OutageName,
   problems: string[],
 ): Promise<OutageResult> {
-  const status = await machines.whenStatus('a full cohort', s => isSettled(s) && s.durability.cohort.length === 2);
+  const status = await machines.whenSettled();
   const primary = machines.addressOf(primaryOf(status).id);
   const replicas = machines.members.filter(address => address !== primary) as [string, string];
   const { readCount, staleReads } = workload;

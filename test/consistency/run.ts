@@ -1,7 +1,7 @@
 // Runs the consistency test: starts a cluster and the workload, applies the disturbances, and collects the report.
 
 import pg from 'pg';
-import { TestCluster } from '../support/cluster.ts';
+import { TestCluster, UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 import { startBalancedCluster } from './balanced-cluster.ts';
 import { type Anomalies, CHECKED_LEVELS, type CheckedLevel } from './checker.ts';
@@ -15,6 +15,8 @@ export interface ConsistencyOptions {
   readonly replicas: number;
   /** If above 1, this many proxies of two workers each run behind HAProxy. */
   readonly proxies?: number;
+  /** Path of the `understudy` command, if it is not the one of this checkout. */
+  readonly bin?: string | undefined;
   readonly onLine?: (line: string) => void;
 }
 
@@ -52,9 +54,11 @@ export async function runConsistency({
   durationMs,
   replicas,
   proxies = 1,
+  bin = UNDERSTUDY_BIN,
   onLine = () => undefined,
 }: ConsistencyOptions): Promise<ConsistencyReport> {
-  const cluster = proxies > 1 ? await startBalancedCluster(replicas, proxies) : await TestCluster.prepare();
+  const cluster = proxies > 1 ? await startBalancedCluster(replicas, proxies, bin) : await TestCluster.prepare();
+  if (cluster instanceof TestCluster) cluster.bin = bin;
   const workload = new Workload('proxy', () => new pg.Client({ connectionString: cluster.url }));
   try {
     const up = cluster instanceof TestCluster ? await cluster.up('--replicas', String(replicas)) : null;

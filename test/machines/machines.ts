@@ -9,6 +9,7 @@ import type { SettingsResponse, StatusDocument, TermHistoryResponse } from '../.
 import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { type ProcessResult, run, waitForExit } from '../support/program.ts';
+import { isSettled } from '../support/settled.ts';
 import { untilStatus } from '../support/wait.ts';
 import { Clocks } from './clocks.ts';
 import { etcdLeader } from './etcd-leader.ts';
@@ -20,10 +21,12 @@ const START_TIMEOUT_MS = 240_000;
 const POSTGRES_PORT = 5433;
 
 type ClockMode = 'one-clock' | 'own-clocks';
+/** Whether etcd nodes, members and proxies have machines of their own, or share three. */
+type Layout = 'separate' | 'shared';
 
 /**
  * A cluster as set up in docs/operating/three-machines.md: three etcd nodes, three members and two proxies, each on its
- * own machine.
+ * own machine. With `startAsInGuide`, each of three machines has one of each.
  */
 export class Machines {
   readonly network: Network;
@@ -32,6 +35,7 @@ export class Machines {
   /** A machine for a fourth member, n4. Nothing runs on it until `startSpare`. */
   readonly spare: string;
   readonly proxies: readonly string[];
+  /** By address. On a machine with several services, this is the member. */
   readonly #services = new Map<string, ChildProcess>();
   readonly #bin: string;
   readonly #installedBins = new Map<string, string>();
@@ -44,16 +48,16 @@ export class Machines {
   #token = '';
   #password = '';
 
-  private constructor(environment: NodeJS.ProcessEnv, clocks: ClockMode, bin: string) {
+  private constructor(environment: NodeJS.ProcessEnv, clocks: ClockMode, bin: string, layout: Layout) {
     this.#bin = bin;
     this.commandBin = bin;
     this.#environment = environment;
     this.network = new Network();
     this.clocks = clocks === 'own-clocks' ? new Clocks(join(this.network.directory, 'clocks')) : null;
-    this.etcd = [11, 12, 13].map(n => this.network.address(n));
     this.members = [21, 22, 23].map(n => this.network.address(n));
+    this.etcd = layout === 'shared' ? this.members : [11, 12, 13].map(n => this.network.address(n));
     this.spare = this.network.address(24);
-    this.proxies = [31, 32].map(n => this.network.address(n));
+    this.proxies = layout === 'shared' ? this.members : [31, 32].map(n => this.network.address(n));
   }
 
   /**
@@ -66,19 +70,27 @@ export class Machines {
     bin: string = UNDERSTUDY_BIN,
     editFiles?: (machines: Machines) => Promise<void>,
   ): Promise<Machines> {
-    const machines = new Machines(environment, clocks, bin);
+    return await new Machines(environment, clocks, bin, 'separate').#startOrStop(editFiles);
+  }
+
+  /** Starts three machines with default settings, each with an etcd node, a member and a proxy. */
+  static async startAsInGuide(bin: string = UNDERSTUDY_BIN): Promise<Machines> {
+    return await new Machines({}, 'one-clock', bin, 'shared').#startOrStop();
+  }
+
+  async #startOrStop(editFiles?: (machines: Machines) => Promise<void>): Promise<Machines> {
     try {
-      await machines.#start(editFiles);
-      return machines;
+      await this.#start(editFiles);
+      return this;
     } catch (error) {
-      const logs = machines.logs();
-      await machines.stop();
+      const logs = this.logs();
+      await this.stop();
       throw new Error(`${(error as Error).message}\n${logs}`, { cause: error });
     }
   }
 
   /** Returns the client connection URL for one of the proxies. */
-  url(proxy: 0 | 1 = 0): string {
+  url(proxy = 0): string {
     return `postgres://postgres:${this.#password}@${this.proxies[proxy]}:5432/postgres`;
   }
 
@@ -150,9 +162,9 @@ export class Machines {
     return waitForExit(child, undefined, 3000);
   }
 
-  /** Returns the address of the etcd leader. */
-  etcdLeader(): Promise<string> {
-    return etcdLeader(this.etcd, this.#files(this.etcd[0]!));
+  /** Returns the address of the etcd leader. Rejects if it is not among the nodes that are asked. */
+  etcdLeader(asked: readonly string[] = this.etcd): Promise<string> {
+    return etcdLeader(asked, this.#files(this.etcd[0]!));
   }
 
   /** Waits until one of the members reports a status that satisfies the predicate. */
@@ -188,15 +200,19 @@ export class Machines {
     }
   }
 
-  /** Starts this machine's service, as its unit file would. */
+  /** Waits until the cluster is healthy, and both replicas are synchronous standbys that stream. */
+  async whenSettled(): Promise<StatusDocument> {
+    await this.whenHealthy();
+    return await this.whenStatus('a full cohort', status => isSettled(status) && status.durability.cohort.length === 2);
+  }
+
+  /** Starts this machine's services, as their unit files would. */
   startService(address: string): void {
     const cwd = this.#files(address);
     const log = openSync(join(this.network.directory, `${address}.log`), 'a');
-    const clock = this.members.includes(address) ? this.clocks?.environment(address) : {};
-    this.#services.set(
-      address,
-      this.network.spawn(address, this.#serviceCommand(address), { cwd, log, env: { ...this.#environment, ...clock } }),
-    );
+    const env = { ...this.#environment, ...(this.members.includes(address) && this.clocks?.environment(address)) };
+    for (const command of this.#listServiceCommands(address))
+      this.#services.set(address, this.network.spawn(address, command, { cwd, log, env }));
   }
 
   /** Makes this machine's service run another build from its next start. */
@@ -249,7 +265,7 @@ export class Machines {
 
   logs(): string {
     const { directory } = this.network;
-    const files = [...this.members, ...this.proxies].map(address => `${address}.log`);
+    const files = [...new Set([...this.members, ...this.proxies])].map(address => `${address}.log`);
     const data = ['n1', 'n2', 'n3'].flatMap(id => [`data/${id}/events.jsonl`, `data/${id}/log/${id}.log`]);
     return [...files, ...data, 'data/p1/log/proxy.log']
       .map(file => `--- ${file}\n${readTail(join(directory, file))}`)
@@ -299,7 +315,7 @@ export class Machines {
     };
     this.#token = secrets.token;
     this.#password = secrets.superuser;
-    for (const address of [...this.etcd, ...this.members, ...this.proxies]) {
+    for (const address of new Set([...this.etcd, ...this.members, ...this.proxies])) {
       this.network.add(address);
       this.startService(address);
     }
@@ -307,10 +323,14 @@ export class Machines {
     await this.whenStatus('both proxies', status => status.endpoints.router.includes(this.proxies[0]!));
   }
 
-  #serviceCommand(address: string): readonly string[] {
-    if (this.etcd.includes(address)) return ['etcd', '--config-file', 'etcd.yaml'];
-    const kind = this.proxies.includes(address) ? 'proxy' : 'member';
-    return [process.execPath, this.#installedBins.get(address) ?? this.#bin, kind, '--config', `${kind}.yaml`];
+  #listServiceCommands(address: string): readonly (readonly string[])[] {
+    const bin = this.#installedBins.get(address) ?? this.#bin;
+    const understudy = (kind: string): string[] => [process.execPath, bin, kind, '--config', `${kind}.yaml`];
+    return [
+      ...(this.etcd.includes(address) ? [['etcd', '--config-file', 'etcd.yaml']] : []),
+      ...(this.proxies.includes(address) ? [understudy('proxy')] : []),
+      ...([...this.members, this.spare].includes(address) ? [understudy('member')] : []),
+    ];
   }
 
   #files(address: string): string {

@@ -104,6 +104,16 @@ export class Network {
     this.#nft(address, rules);
   }
 
+  /** Like `cut`, but only for connections to these ports, on this machine or on any other. */
+  cutPorts(address: string, ports: readonly number[]): void {
+    const links = ['out oifname eth0', 'in iifname eth0'];
+    const matches = ['sport', 'dport'].map(side => `tcp ${side} { ${ports.join(', ')} }`);
+    this.#nft(
+      address,
+      links.flatMap(link => matches.map(match => `add rule inet cut ${link} ${match} drop`)),
+    );
+  }
+
   /**
    * Takes the machine's link down. After a mere `cut` its kernel still answers ARP, even for an address that has moved
    * to another machine.
