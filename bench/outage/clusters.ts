@@ -82,10 +82,7 @@ export async function startMachines(): Promise<OutageCluster> {
       { name: 'long-partition', description: 'is cut off for 9 s', targetShare: 0.03, inject: cutOffFor(LONG_MS) },
     ],
     directLogin: ({ id }) => machines.directLogin(machines.addressOf(id)),
-    waitUntilSettled: async () => {
-      await machines.whenHealthy();
-      return await machines.whenStatus('a full cohort', hasFullCohort);
-    },
+    waitUntilSettled: () => machines.whenSettled(),
     stop: () => machines.stop(),
   };
 }

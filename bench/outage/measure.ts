@@ -31,11 +31,27 @@ export interface OutageMeasurement {
   readonly writer: ClientResult;
   /** Reads from one replica without a router, as behind HAProxy, and so may be stale. */
   readonly replicaClient: ClientResult;
-  /** In the order of `READ_STYLES`. */
+  /** In the order of `READ_STYLES`. With several routers, each is the longest pause at any of them. */
   readonly readers: readonly ClientResult[];
 }
 
-/** A second writer bypasses the router, whose readers must see those rows too. */
+/** A row of the benchmark's table. */
+export interface OutageResult extends OutageMeasurement, Pick<Outage, 'description' | 'targetShare'> {
+  readonly hasLargeRows: boolean;
+  /** The writer's pause of which `targetShare` is a share. */
+  readonly referenceMs: number;
+  /** How long etcd had no leader, which is added to the target. */
+  readonly electionMs?: number;
+}
+
+export interface OutageTargets {
+  /** The first router has a writer, and each has the readers. */
+  readonly routerUrls: readonly string[];
+  readonly primary: pg.ClientConfig;
+  readonly replica: pg.ClientConfig;
+}
+
+/** Measures one outage, including the cluster's recovery from it. */
 export async function measureOutage(
   cluster: OutageCluster,
   outage: Outage,
@@ -43,13 +59,30 @@ export async function measureOutage(
 ): Promise<OutageMeasurement> {
   const status = await cluster.waitUntilSettled();
   const [primary, replica] = [primaryOf(status), status.members.find(({ role }) => role === 'replica')!];
-  const router = { connectionString: cluster.url };
+  const targets = {
+    routerUrls: [cluster.url],
+    primary: cluster.directLogin(primary),
+    replica: cluster.directLogin(replica),
+  };
+  return await measurePauses(targets, hasLargeRows, async () => {
+    await outage.inject(primary);
+    await cluster.waitUntilSettled();
+  });
+}
+
+/** Runs the clients while `disturb` does. A second writer bypasses the routers, whose readers must see its rows too. */
+export async function measurePauses(
+  { routerUrls, primary, replica }: OutageTargets,
+  hasLargeRows: boolean,
+  disturb: () => Promise<void>,
+): Promise<OutageMeasurement> {
+  const routers = routerUrls.map(connectionString => ({ connectionString }));
   await queryOnce(
-    router,
+    routers[0]!,
     `drop table if exists posts; create table posts(id int primary key, body text);
      alter table posts alter body set storage external`,
   );
-  await until('the table on the replica', () => queryOnce(cluster.directLogin(replica), READ_SQL).catch(() => null));
+  await until('the table on the replica', () => queryOnce(replica, READ_SQL).catch(() => null));
   let [lastId, acknowledgedId, isStopped] = [0, 0, false];
 
   const write = async (client: ReconnectingClient): Promise<boolean> => {
@@ -87,19 +120,26 @@ export async function measureOutage(
 
   const clients = Promise.all([
     // A primary that was cut off may never answer.
-    repeat({ ...cluster.directLogin(primary), query_timeout: 15_000, connectionTimeoutMillis: 15_000 }, write),
-    repeat(router, write),
-    repeat(cluster.directLogin(replica), read('autocommit')),
-    ...READ_STYLES.map(style => repeat(router, read(style))),
+    repeat({ ...primary, query_timeout: 15_000, connectionTimeoutMillis: 15_000 }, write),
+    repeat(routers[0]!, write),
+    repeat(replica, read('autocommit')),
+    ...READ_STYLES.map(async style => combine(await Promise.all(routers.map(router => repeat(router, read(style)))))),
   ]);
   try {
     await sleep(WARMUP_MS);
-    await outage.inject(primary);
-    await cluster.waitUntilSettled();
+    await disturb();
     await sleep(COOLDOWN_MS);
   } finally {
     isStopped = true;
   }
   const [, writer, replicaClient, ...readers] = await clients;
   return { writer, replicaClient, readers };
+}
+
+function combine(results: readonly ClientResult[]): ClientResult {
+  return results.reduce((a, b) => ({
+    pauseMs: Math.max(a.pauseMs, b.pauseMs),
+    failures: a.failures + b.failures,
+    staleReads: a.staleReads + b.staleReads,
+  }));
 }
