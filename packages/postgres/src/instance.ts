@@ -75,6 +75,7 @@ export {
   type TablespaceRelocation,
 } from './instance/tablespaces.ts';
 export {
+  findUnloggedRelations,
   formatRelationNames,
   listSwitchoverWarnings,
   listUnloggedRelations,

@@ -25,6 +25,7 @@ import { initializeDataDirectory } from '@understudy/postgres/datadir';
 import {
   advanceLogicalSlots,
   ensureSlot,
+  findUnloggedRelations,
   type ServerStartRole,
   sourceServerEndpoint,
 } from '@understudy/postgres/instance';
@@ -256,10 +257,13 @@ export class ActionExecutor {
         emit('server-fenced', `Understudy killed PostgreSQL on ${member}. ${reason}`, { ...inputs, killed });
         return;
       }
-      case 'shutdown':
+      case 'shutdown': {
+        const unlogged = action.unlessUnloggedData ? await findUnloggedRelations(server.endpoint) : null;
+        if (unlogged !== null) return this.#context.localState.recordUnloggedData(unlogged);
         this.#context.localState.sequenceAdvance?.abort();
         await server.stop(action.timeoutMs);
         return;
+      }
       case 'clone':
       case 'copy-source':
       case 'rejoin':

@@ -87,6 +87,7 @@ export class LocalAgentStateTracker {
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #primaryStartedAtMs: number | null = null;
   #drainedIntentId: string | null = null;
+  #unloggedData: { readonly intentId: string | null; readonly names: string } | null = null;
   #wasPromoted = false;
 
   constructor(self: MemberId, nowMs: number) {
@@ -286,6 +287,10 @@ export class LocalAgentStateTracker {
     this.#drainedIntentId = intentId;
   }
 
+  recordUnloggedData(names: string): void {
+    this.#unloggedData = { intentId: this.#intentId, names };
+  }
+
   recordRepairOutcome(outcome: 'done' | 'failed', nowMs: number): void {
     this.#repairFailures =
       outcome === 'done' ? NO_REPAIR_FAILURES : { attempts: this.#repairFailures.attempts + 1, lastAttemptAtMs: nowMs };
@@ -356,6 +361,7 @@ export class LocalAgentStateTracker {
       },
       primaryFlush: this.#primaryFlush,
       routersDrained: this.#drainedIntentId !== null && this.#drainedIntentId === this.#intentId,
+      unloggedData: this.#unloggedData?.intentId === this.#intentId ? this.#unloggedData.names : undefined,
       managedSlots: this.#usableManagedSlotNames,
       slots: this.#slots,
       synchronizedStandbySlots: this.#synchronizedStandbySlots,

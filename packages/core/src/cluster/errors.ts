@@ -352,6 +352,12 @@ export const ERROR_CATALOG = {
     action: 'Bring back {missing}, or accept the loss: `understudy failover --accept-data-loss`.',
     exit: 'refused',
   },
+  'unlogged-data': {
+    message: 'The switchover would empty unlogged tables: {why}.',
+    action:
+      'Nothing was changed. Try again when no transaction uses them, or keep them with `ALTER TABLE … SET LOGGED`. To give up their rows, run `understudy switchover --to {to} --accept-data-loss`.',
+    exit: 'refused',
+  },
   'archive-ahead': {
     message: 'Nothing was promoted, because the archive {path} may have commits that would be lost: {why}.',
     action:

@@ -41,7 +41,7 @@ export interface MemberSpec {
   readonly readWeight: number;
   /** A `leaving` member is removed from the set of synchronous standbys and then stopped permanently. */
   readonly lifecycle: 'member' | 'leaving';
-  /** Set by the member's service while routers should send it no new reads. */
+  /** Set by the member's service while routers should send it no new reads. See also `isStopping`. */
   readonly withoutReads?: 'warming' | 'stopping' | undefined;
   /** Set while Kubernetes wants no pod for the member, but its data must stay. `whenAlone: auto` does not count it. */
   readonly isScaledAway?: boolean | undefined;
@@ -60,6 +60,11 @@ export const MAX_APPLY_DELAY_MS: number = 7 * 86_400_000;
  */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
+}
+
+/** Returns true from the request to stop the member's service until that service starts again. */
+export function isStopping(spec: MemberSpec | undefined): boolean {
+  return spec?.withoutReads === 'stopping';
 }
 
 /** Returns true if the member's configuration allows it to be a synchronous standby. */

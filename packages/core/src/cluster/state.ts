@@ -68,6 +68,8 @@ export type PendingOperatorRequest =
       readonly kind: 'switchover';
       readonly id: string;
       readonly to: MemberId | null;
+      /** True if the primary must refuse to stop while it has an unlogged table. */
+      readonly keepsUnloggedData?: boolean | undefined;
       readonly fromTerm: number;
       readonly atMs: number;
     }
@@ -322,6 +324,11 @@ export interface MemberReport {
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */
   readonly settingsVersion?: number;
+  /**
+   * The store has each change that ALTER SYSTEM made on this primary before this time, by its machine's wall clock. The
+   * value grows ever more rarely after a change, and is 0 until the member has been the primary.
+   */
+  readonly settingsStoredUntilMs?: number;
   /** The cluster's settings that have changed since the server last started. Absent if there are none. */
   readonly untriedSettings?: readonly string[];
   /** Set if the server started only with the previous values of these settings. `cause` is PostgreSQL's message. */

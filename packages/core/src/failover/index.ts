@@ -33,6 +33,7 @@ export * from './model/observed-member.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, getHighestTerm, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
 export * from './operations/major-upgrade.ts';
+export * from './operations/member-stop.ts';
 export * from './operations/move.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';

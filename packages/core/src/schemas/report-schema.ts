@@ -168,6 +168,7 @@ const schema = objectOf<MemberReport>({
   missingLibraries: texts.optional(),
   pendingRestart: texts.optional(),
   settingsVersion: count.optional(),
+  settingsStoredUntilMs: count.optional(),
   untriedSettings: texts.optional(),
   rolledBack: objectOf<Field<'rolledBack'>>({ names: texts, cause: text }).optional(),
   accessVersion: count.optional(),

@@ -158,6 +158,7 @@ const schema = z.looseObject({
         kind: z.literal('switchover'),
         id: z.string(),
         to: memberId.nullable(),
+        keepsUnloggedData: z.boolean().optional(),
         fromTerm: term,
         atMs: z.number(),
       }),

@@ -126,6 +126,7 @@ export class InvariantChecker {
     this.#partitionFailoverAtMs =
       before.proposal?.trigger === 'primary-unheard' ? this.#world.now : Number.NEGATIVE_INFINITY;
     if (before.proposal?.trigger === 'primary-unheard') this.#checkWinnerReachable(before.rule!, rule);
+    if (before.members[rule.primary]?.withoutReads === 'stopping') this.#checkCanHandOver(before, rule);
     this.#world.fireTrigger('election');
     const server = this.#world.servers.get(rule.primary)!;
     if (server.data !== 'whole') this.#fail('S8', `${rule.primary} was elected with an incomplete clone`);
@@ -148,6 +149,14 @@ export class InvariantChecker {
         records: lost,
         fromLsn: walEndLsn(server.wal),
       });
+  }
+
+  /** L8: a member whose service is stopping is elected only if a member that stays has voted, and can succeed it. */
+  #checkCanHandOver({ members }: ClusterState, { primary, term }: QuorumRule): void {
+    const hasSuccessor = Object.values(members).some(
+      ({ id, withoutReads }) => withoutReads !== 'stopping' && this.#world.agents.get(id)!.votedTerm === term,
+    );
+    if (!hasSuccessor) this.#fail('L8', `${primary} is stopping, and was elected for term ${term} without a successor`);
   }
 
   /** U: the successor of a partitioned primary is reachable by at least `acks` members. */

@@ -90,3 +90,68 @@ describe('with whenAlone: auto', () => {
     cluster.expectWriteAcknowledged();
   });
 });
+
+describe('a member whose service is stopping', () => {
+  const markStopping = (cluster: ScriptedCluster, id: MemberId): void =>
+    changeMember(cluster, id, { withoutReads: 'stopping' });
+
+  it.each([QUORUM, AUTO, { ...QUORUM, mode: 'async' } as const])(
+    'G18: is not elected again while the replicas lack the store (%j)',
+    durability => {
+      const cluster = new ScriptedCluster({ durability });
+      markStopping(cluster, 'n1');
+      cluster.request('switchover', 'n2');
+      cluster.waitFor('n1 shuts down', () => !cluster.server('n1').isPrimary);
+      for (const id of ['n2', 'n3']) cluster.inject(id, 'cut-store', 12_000);
+      cluster.advance(10_000);
+      expect([cluster.term, cluster.state.proposal?.term]).toEqual([1, 2]);
+      cluster.inject('n1', 'crash-both');
+      cluster.waitForFailover();
+    },
+  );
+
+  it('is no target of a switchover', () => {
+    const cluster = new ScriptedCluster({ durability: { ...QUORUM, acks: 2 } });
+    markStopping(cluster, 'n2');
+    cluster.request('switchover', 'n2');
+    cluster.waitFor('the refusal', () => cluster.state.intent === null);
+    expect(cluster.term).toBe(1);
+  });
+
+  it('loses an election to a member with the same WAL', () => {
+    const cluster = new ScriptedCluster({ specs: { n2: { priority: 200 } } });
+    cluster.inject('n1', 'stop-postgres');
+    cluster.advance(300);
+    markStopping(cluster, 'n2');
+    cluster.inject('n1', 'crash-both');
+    cluster.waitForFailover();
+    expect(cluster.primary).toBe('n3');
+  });
+
+  it('G2: is elected if it alone has the last commits, so that it can pass them on', () => {
+    const cluster = new ScriptedCluster();
+    cluster.inject('n1', 'cut-pair', 1e9, 'n3');
+    cluster.advance(100);
+    cluster.expectWriteAcknowledged();
+    markStopping(cluster, 'n2');
+    cluster.inject('n1', 'crash-both');
+    cluster.waitForFailover();
+    expect(cluster.state.rule).toMatchObject({ primary: 'n2', cohort: ['n3'] });
+  });
+
+  it('G18: leaves the cohort at once, so that the next failover does not need its vote', () => {
+    const cluster = new ScriptedCluster();
+    markStopping(cluster, 'n3');
+    cluster.waitFor('n3 is dropped', () => cluster.state.rule?.cohort.join() === 'n2', 2000);
+    cluster.inject('n3', 'crash-both');
+    cluster.inject('n1', 'crash-both');
+    cluster.waitForFailover();
+  });
+
+  it('G2: stays in the cohort if commits need it', () => {
+    const cluster = new ScriptedCluster({ members: 2 });
+    markStopping(cluster, 'n2');
+    cluster.advance(15_000);
+    expect(cluster.state.rule?.cohort).toEqual(['n2']);
+  });
+});

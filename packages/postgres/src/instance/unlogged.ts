@@ -14,17 +14,31 @@ const MAX_PRESERVED_BYTES = 256 * 1024 ** 2;
 const QUERY_TIMEOUT_MS = 3000;
 const ALTER_TIMEOUT_MS = 60_000;
 
-export const CONNECTABLE_DATABASES_SQL =
+const CONNECTABLE_DATABASES_SQL =
   'SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1 LIMIT 200';
 /**
- * Lists the non-empty unlogged tables and sequences. A sequence owned by a column is omitted, because setting its table
- * to LOGGED or UNLOGGED also changes the sequence.
+ * Lists the databases that have an initialization fork, as each unlogged relation does, so that the others need no
+ * connection. A database that allows none is listed only if such a relation has grown beyond that fork.
+ */
+const UNLOGGED_DATABASES_SQL = `SELECT datname AS name, datallowconn::text AS is_open FROM pg_database d
+  WHERE datconnlimit <> -2 AND EXISTS (
+    SELECT FROM (SELECT 'base' UNION ALL SELECT format('pg_tblspc/%s/%s', space, version)
+        FROM pg_ls_dir('pg_tblspc') space, pg_ls_dir('pg_tblspc/' || space, true, false) version) roots (path),
+      format('%s/%s/', path, d.oid) directory, pg_ls_dir(directory, true, false) file
+    WHERE CASE WHEN file !~ '_init$' THEN false ELSE datallowconn
+      OR (pg_stat_file(directory || left(file, -5), true)).size > (pg_stat_file(directory || file, true)).size END)
+  ORDER BY 1`;
+/**
+ * Lists the unlogged tables and sequences, also the empty ones, which may get rows at any moment. The sequence of an
+ * unlogged table's column is omitted, because setting the table to LOGGED or UNLOGGED also changes the sequence.
  */
 const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS name, c.relkind AS kind, pg_catalog.pg_total_relation_size(c.oid) AS bytes
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
-    SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
-  ORDER BY 3, 1 LIMIT 1000`;
+  WHERE c.relpersistence = 'u' AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
+    SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_class t ON t.oid = d.refobjid
+    WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')
+      AND t.relpersistence = 'u' AND t.relkind = 'r'))
+  ORDER BY 3, 1`;
 /**
  * Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked
  * ALTER. Event triggers are disabled, because the change is only temporary. The commits need not wait for replicas: any
@@ -33,7 +47,7 @@ const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.r
 const ALTER_SESSION_SQL =
   "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 
-/** A non-empty unlogged table or sequence, whose contents are not replicated. */
+/** An unlogged table or sequence, whose contents are not replicated. */
 export interface UnloggedRelation {
   readonly database: string;
   /** The schema-qualified name, quoted for SQL. */
@@ -48,15 +62,19 @@ export function formatRelationNames(relations: readonly UnloggedRelation[]): str
 
 /**
  * Lists a server's unlogged relations in two groups: those that a planned change of primary preserves, and those that
- * it empties. The smallest relations are preserved, up to MAX_PRESERVED_BYTES in total. Throws connection errors.
+ * it cannot. The smallest relations are preserved, up to MAX_PRESERVED_BYTES in total, but none of a database that
+ * allows no connections. Throws connection errors.
  */
 export async function listUnloggedRelations(
   endpoint: Endpoint,
 ): Promise<{ readonly preserved: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
   const runQuery = (target: Endpoint, sql: string) => queryOnce<'name'>(target, { timeoutMs: QUERY_TIMEOUT_MS }, sql);
   const relations: (UnloggedRelation & { readonly bytes: number })[] = [];
-  for (const { name: database } of (await runQuery(endpoint, CONNECTABLE_DATABASES_SQL))[0] ?? []) {
-    const [rows = []] = await runQuery({ ...endpoint, database }, UNLOGGED_RELATIONS_SQL);
+  for (const { name: database, is_open: isOpen } of (await runQuery(endpoint, UNLOGGED_DATABASES_SQL))[0] ?? []) {
+    const [rows = []] =
+      isOpen === 'true'
+        ? await runQuery({ ...endpoint, database }, UNLOGGED_RELATIONS_SQL)
+        : [[{ name: 'all tables', kind: 'r', bytes: Number.MAX_SAFE_INTEGER }]];
     for (const { name, kind, bytes } of rows)
       relations.push({ database, name, kind: kind === 'S' ? 'SEQUENCE' : 'TABLE', bytes: Number(bytes) });
   }
@@ -67,6 +85,15 @@ export async function listUnloggedRelations(
   const select = (isPreserved: boolean): readonly UnloggedRelation[] =>
     sorted.filter(relation => relation.isPreserved === isPreserved).map(({ relation }) => relation);
   return { preserved: select(true), lost: select(false) };
+}
+
+/** Returns the names of a server's unlogged relations for a message, or null if it is known to have none. */
+export function findUnloggedRelations(endpoint: Endpoint): Promise<string | null> {
+  return listUnloggedRelations(endpoint).then(
+    ({ preserved, lost }) =>
+      preserved.length + lost.length === 0 ? null : formatRelationNames([...preserved, ...lost]),
+    (error: Error) => `any that exist, which cannot be listed (${error.message})`,
+  );
 }
 
 /**
@@ -109,9 +136,10 @@ const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepare
 /**
  * Returns warnings, as sentences, about what a switchover from this primary would affect: unlogged tables, temporary
  * tables and other programs' physical slots, which are lost, and prepared transactions, which stay open on the new
- * primary. Needs superuser access, and throws connection errors.
+ * primary. `otherwise` is a clause that says what follows if an unlogged table cannot be kept. Needs superuser access,
+ * and throws connection errors.
  */
-export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
+export async function listSwitchoverWarnings(endpoint: Endpoint, otherwise: string): Promise<readonly string[]> {
   const queryValues = async (database: string | null, sql: string): Promise<readonly string[]> => {
     const target = database === null ? endpoint : { ...endpoint, database };
     const [rows = []] = await queryOnce(target, { timeoutMs: WARNING_QUERY_TIMEOUT_MS }, sql);
@@ -132,9 +160,9 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
   const prepared = await queryValues(null, PREPARED_TRANSACTIONS_SQL);
   return [
     lost.length > 0 &&
-      `Unlogged tables are EMPTIED, because they are large: ${formatRelationNames(lost)}. ALTER TABLE … SET LOGGED keeps them.`,
+      `Unlogged tables are too large to keep, or their database allows no connections, so ${otherwise}: ${formatRelationNames(lost)}.`,
     preserved.length > 0 &&
-      `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
+      `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. If one is in use then, ${otherwise}.`,
     ...tempTableWarnings,
     physicalSlots.length > 0 &&
       `Physical slots of other programs do not move to the new primary: ${formatNameList(physicalSlots)}. The old primary drops those that stay unused for a minute.`,

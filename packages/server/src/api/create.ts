@@ -261,7 +261,7 @@ function toOperationRequest(member: string | null, query: z.infer<typeof planQue
   const { kind, acceptDataLoss, ignoreArchive, all, to, applyDelayMs, follows, split, standbyOf } = query;
   switch (kind) {
     case 'switchover':
-      return { kind, to: member };
+      return { kind, to: member, ...(acceptDataLoss === 'true' && { acceptDataLoss: true }) };
     case 'failover':
       return { kind, to: member, acceptDataLoss: acceptDataLoss === 'true', ignoreArchive: ignoreArchive === 'true' };
     case 'remove-replica':

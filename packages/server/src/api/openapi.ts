@@ -145,7 +145,7 @@ function readOnlyPaths(): Json {
           required: true,
         },
         queryParameter('member', 'The member that is meant.'),
-        queryParameter('acceptDataLoss', 'For failover, promote and demote.', { enum: ['true', 'false'] }),
+        queryParameter('acceptDataLoss', 'For switchover, failover, promote and demote.', { enum: ['true', 'false'] }),
         queryParameter('ignoreArchive', 'For failover and promote.', { enum: ['true', 'false'] }),
         queryParameter('to', 'For move: the member that takes the place.'),
         queryParameter('all', 'For restart: every server.', { enum: ['true', 'false'] }),

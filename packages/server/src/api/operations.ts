@@ -93,8 +93,8 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineOperation(
     'post /switchover',
     'Make another member the primary, as planned.',
-    z.strictObject({ to: memberIdSchema.nullish(), timeoutMs }),
-    ({ to }, resolveMember) => ({ kind: 'switchover', to: resolveMember(to) }),
+    z.strictObject({ to: memberIdSchema.nullish(), acceptDataLoss: optionalBoolean, timeoutMs }),
+    ({ to, acceptDataLoss }, resolveMember) => ({ kind: 'switchover', to: resolveMember(to), acceptDataLoss }),
   ),
   defineOperation(
     'post /promote',

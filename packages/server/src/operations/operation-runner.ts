@@ -50,6 +50,7 @@ import { ClusterSettingsController, type OwnSettingsDeps } from './cluster-setti
 import { ConnectionUrls, type ConnectionUrlsDeps } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
+import { type MemberStopOptions, prepareMemberStop } from './member-stop.ts';
 import { PrimaryChanger } from './primary-change.ts';
 import { ReadAdmission } from './read-admission.ts';
 import {
@@ -211,6 +212,15 @@ export class OperationRunner implements ClusterFacade {
     return this.#context.state;
   }
 
+  /** See `prepareMemberStop`. */
+  prepareMemberStop(id: MemberId, options: MemberStopOptions): Promise<void> {
+    return prepareMemberStop(
+      { context: this.#context, facade: this, reads: this.reads, urls: this.#urls },
+      id,
+      options,
+    );
+  }
+
   /** See `OperationContext.updateState`. */
   updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     return this.#context.updateState(update, reason);
@@ -243,6 +253,8 @@ export class OperationRunner implements ClusterFacade {
   async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
     const checked = await this.#check(request, Number.POSITIVE_INFINITY);
     const plan = request.kind === 'switchover' ? await this.#primaryChanger.planSwitchover(request) : checked;
+    if (request.kind === 'switchover' && !request.acceptDataLoss)
+      await this.#primaryChanger.unloggedTables.requireAllPreservable(plan.member!);
     const outcome = request.kind === 'demote' ? [describeDemotion(await this.#checkDemotion(request))] : [];
     const warnings = [...(await this.#listWarnings(request, plan)), ...(plan.doubt ? [plan.doubt] : [])];
     return { ...plan, steps: [...plan.steps, ...outcome], warnings };
@@ -332,7 +344,7 @@ export class OperationRunner implements ClusterFacade {
     if (request.kind === 'failover') return describeLostLogicalSlots(logicalSlots, 'lostInFailoverTo', request.to);
     const primary = this.#urls.primaryEndpoint();
     if (switchoverTo === undefined || primary === null) return [];
-    const warnings = await listSwitchoverWarnings(primary).catch((error: Error) => [
+    const warnings = await listSwitchoverWarnings(primary, describeUnloggedOutcome(request)).catch((error: Error) => [
       `Cannot find out what would be lost: ${error.message}.`,
     ]);
     const { state, reports } = this.#context;
@@ -371,4 +383,12 @@ export class OperationRunner implements ClusterFacade {
   get #walMemberDirectory(): string {
     return memberDirectory(this.#paths, this.#deps.localMember ?? this.state().rule!.primary);
   }
+}
+
+/** Returns what the operation does if an unlogged table cannot be kept through its switchover, as a clause. */
+function describeUnloggedOutcome(request: OperationRequest): string {
+  if (request.kind === 'restart' || request.kind === 'upgrade') return 'the primary restarts in place instead';
+  return request.kind === 'switchover' && request.acceptDataLoss
+    ? 'such a table is EMPTIED'
+    : 'the switchover is refused';
 }

@@ -30,14 +30,14 @@ export class PrimaryChanger {
   readonly #context: OperationContext;
   readonly #events: EventLog;
   readonly #primaryEndpoint: () => Endpoint | null;
-  readonly #unloggedTables: UnloggedTablePreserver;
+  readonly unloggedTables: UnloggedTablePreserver;
 
   /** `primaryEndpoint` returns the superuser endpoint of the running primary, or null if there is none. */
   constructor(context: OperationContext, events: EventLog, primaryEndpoint: () => Endpoint | null) {
     this.#context = context;
     this.#events = events;
     this.#primaryEndpoint = primaryEndpoint;
-    this.#unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
+    this.unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
   }
 
   /** Like `runElection`, but also throws `other-primary` if the winner is not what the request asks for. */
@@ -53,13 +53,13 @@ export class PrimaryChanger {
 
   /**
    * Has a primary elected. The election prefers `request.to`, but does not leave the cluster without a primary for its
-   * sake. Throws the errors of `checkOperation`, `intent-refused` or `timed-out`.
+   * sake. Throws the errors of `checkOperation`, `unlogged-data`, `intent-refused` or `timed-out`.
    */
   async runElection(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     if (request.kind === 'failover') return await this.#submitAndWait(request, timeoutMs);
     // The request names the chosen target even if the operator did not. The election could otherwise prefer another.
     const { member: to } = await this.planSwitchover(request);
-    return await this.#unloggedTables.preserveDuring(to!, async () => {
+    return await this.unloggedTables.preserveDuring(to!, request.acceptDataLoss ?? false, async () => {
       await this.checkpointPrimary();
       await this.#context.checkWithCurrentReports({ ...request, to });
       return await this.#submitAndWait({ ...request, to }, timeoutMs);
@@ -100,7 +100,7 @@ export class PrimaryChanger {
         const commonFields = { id, to: request.to, fromTerm, atMs: Date.now() };
         const intent: PendingOperatorRequest =
           request.kind === 'switchover'
-            ? { kind: 'switchover', ...commonFields }
+            ? { kind: 'switchover', keepsUnloggedData: !request.acceptDataLoss, ...commonFields }
             : { kind: 'failover', acceptDataLoss: request.acceptDataLoss, ...commonFields };
         return { ...state, intent };
       },

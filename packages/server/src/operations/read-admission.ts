@@ -46,17 +46,19 @@ export class ReadAdmission {
     while (isPending()) await Promise.allSettled([this.#set(id, undefined), sleep(POLL_MS, signal)]);
   }
 
-  /** Stops new reads on the member as a replica, and waits for the open ones. Rejects after `timeoutMs`. */
+  /** Marks the member as stopping, which ends new reads, and waits for the open ones. Rejects after `timeoutMs`. */
   async drain(id: MemberId, timeoutMs: number): Promise<void> {
     const member = this.#find(id);
-    if (member?.state !== 'running') return;
-    // A primary is a replica for a moment after its switchover.
-    await this.#set(id, 'stopping');
-    if (member.role !== 'replica') return;
+    await this.markStopping(id);
+    if (member === undefined || !isRunningReplica(member)) return;
     await withConnection(this.#urls.memberEndpoint(member), { timeoutMs }, async connection => {
       do await sleep(POLL_MS);
       while ((await connection.queryRows(LIST_TRANSACTIONS)).length > 0);
     });
+  }
+
+  markStopping(id: MemberId): Promise<void> {
+    return this.#set(id, 'stopping');
   }
 
   #find(id: MemberId): MemberStatus | undefined {
@@ -66,7 +68,7 @@ export class ReadAdmission {
   #set(id: MemberId, withoutReads: MemberSpec['withoutReads']): Promise<void> {
     return this.#context.updateState(
       state =>
-        state.members[id]
+        state.members[id] && state.members[id].withoutReads !== withoutReads
           ? { ...state, members: { ...state.members, [id]: { ...state.members[id], withoutReads } } }
           : state,
       `${id} ${withoutReads === undefined ? 'takes reads' : `is ${withoutReads}`}.`,

@@ -88,8 +88,7 @@ export class RollingRestart {
             throw new UnderstudyError('restart-refused', { why: `${id} was restarted, but it still needs a restart.` });
           const previousStartedAtMs = context.reports.get(id)?.startedAtMs ?? null;
           if (step.kind === 'restart') await this.#restartMember(id, remainingMs);
-          // The operator has named no primary, so the restart continues with whichever member is elected.
-          else await this.#primaryChanger.runElection({ kind: 'switchover', to: step.to }, remainingMs);
+          else await this.#restartBySwitchover(step, remainingMs);
           if (context.reports.get(id)?.startedAtMs !== previousStartedAtMs) restarted.push(id);
           break;
         }
@@ -103,6 +102,20 @@ export class RollingRestart {
         default:
           step satisfies never;
       }
+    }
+  }
+
+  async #restartBySwitchover(
+    { from, to }: Extract<RestartStep, { kind: 'switchover' }>,
+    timeoutMs: number,
+  ): Promise<void> {
+    try {
+      // The operator has named no primary, so the restart continues with whichever member is elected.
+      await this.#primaryChanger.runElection({ kind: 'switchover', to }, timeoutMs);
+    } catch (error) {
+      if (!(error instanceof UnderstudyError && error.code === 'unlogged-data')) throw error;
+      // A clean restart keeps unlogged tables.
+      await this.#restartMember(from, timeoutMs);
     }
   }
 

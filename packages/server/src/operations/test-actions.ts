@@ -75,7 +75,9 @@ export class TestActionRunner implements TestingController {
       case 'kill-primary':
         return await this.killPrimary({}, timeoutMs);
       case 'switchover': {
-        const result = await facade.perform({ kind: 'switchover', to: action.member ?? null }, timeoutMs);
+        // A snapshot allows no connections, so its unlogged tables would make every switchover fail.
+        const request = { kind: 'switchover', to: action.member ?? null, acceptDataLoss: true } as const;
+        const result = await facade.perform(request, timeoutMs);
         await this.#waitUntilReady(timeoutMs);
         return result;
       }

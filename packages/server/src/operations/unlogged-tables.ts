@@ -1,7 +1,7 @@
 // Preserves the rows of unlogged tables across a switchover. Those rows are not replicated, so the tables are made
 // LOGGED before the switchover and UNLOGGED again afterwards.
 
-import type { MemberId } from '@understudy/core/cluster';
+import { type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { Endpoint } from '@understudy/postgres/client';
 import {
   formatRelationNames,
@@ -21,7 +21,11 @@ import type { OperationContext } from './context.ts';
 const MAX_CAUGHT_UP_LAG_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
-/** Makes unlogged tables logged, where possible, for the duration of a planned change of the primary. */
+function refuse(why: string, to: MemberId): never {
+  throw new UnderstudyError('unlogged-data', { why, to });
+}
+
+/** Makes unlogged tables logged for the duration of a planned change of the primary. */
 export class UnloggedTablePreserver {
   readonly #context: OperationContext;
   readonly #events: EventLog;
@@ -34,36 +38,51 @@ export class UnloggedTablePreserver {
     this.#primaryEndpoint = primaryEndpoint;
   }
 
+  /** Throws `unlogged-data` if it is known beforehand that a switchover to `to` could not keep every table. */
+  async requireAllPreservable(to: MemberId): Promise<void> {
+    await this.#listPreservable(why => refuse(why, to));
+  }
+
   /**
-   * Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names
-   * them and `change` runs anyway. Those tables lose their rows. `targetMember` is the replica that must catch up
-   * before `change` runs.
+   * Runs `change` with the unlogged tables temporarily logged, once the replica `to` has caught up. If some tables
+   * cannot be made logged, throws `unlogged-data`. With `acceptDataLoss`, an event names them instead.
    */
-  async preserveDuring<T>(targetMember: MemberId, change: () => Promise<T>): Promise<T> {
-    const logged = await this.#makeLogged(targetMember);
+  async preserveDuring<T>(to: MemberId, acceptDataLoss: boolean, change: () => Promise<T>): Promise<T> {
+    const onLoss = (why: string): void =>
+      acceptDataLoss ? this.#emit(`The switchover EMPTIES unlogged tables: ${why}.`) : refuse(why, to);
+    const endpoint = this.#primaryEndpoint();
+    const preservable = await this.#listPreservable(onLoss);
+    if (endpoint === null || preservable.length === 0) return await change();
+    const logged = await setRelationPersistence(endpoint, preservable, 'LOGGED');
     try {
+      const remaining = preservable.filter(relation => !logged.includes(relation));
+      if (remaining.length > 0)
+        onLoss(`a lock or a foreign key keeps ${formatRelationNames(remaining)} from being made logged`);
+      await this.#waitForReplica(to);
       return await change();
     } finally {
       if (logged.length > 0) await this.#makeUnlogged(logged);
     }
   }
 
-  async #makeLogged(targetMember: MemberId): Promise<readonly UnloggedRelation[]> {
+  /** Calls `onLoss` with a clause if there may be unlogged relations beside the returned ones. */
+  async #listPreservable(onLoss: (why: string) => void): Promise<readonly UnloggedRelation[]> {
     const endpoint = this.#primaryEndpoint();
     if (endpoint === null) return [];
-    const { preserved, lost } = await listUnloggedRelations(endpoint).catch(() => ({ preserved: [], lost: [] }));
-    if (preserved.length + lost.length === 0) return [];
-    const logged = await setRelationPersistence(endpoint, preserved, 'LOGGED');
-    const remaining = [...preserved, ...lost].filter(relation => !logged.includes(relation));
-    if (remaining.length > 0)
-      this.#emit(
-        `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
-      );
+    const { preserved, lost } = await listUnloggedRelations(endpoint).catch((error: Error) => {
+      onLoss(`they cannot be listed (${error.message})`);
+      return { preserved: [], lost: [] };
+    });
+    if (lost.length > 0)
+      onLoss(`${formatRelationNames(lost)} would exceed the size limit, or their database allows no connections`);
+    return preserved;
+  }
+
+  async #waitForReplica(targetMember: MemberId): Promise<void> {
     const isCaughtUp = ({ id, role, lagStages }: MemberStatus): boolean =>
       role === 'replica' && id === targetMember && (lagStages?.flushed?.bytes ?? Infinity) < MAX_CAUGHT_UP_LAG_BYTES;
     const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
     await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
-    return logged;
   }
 
   async #makeUnlogged(logged: readonly UnloggedRelation[]): Promise<void> {

@@ -43,8 +43,6 @@ import { EVENTS_TOPIC, HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from '.
 import { runSecretRotation } from './secret-rotation.ts';
 import { Supervisor } from './supervisor.ts';
 
-/** How long the switchover at shutdown may take before the primary is stopped anyway. */
-const SWITCHOVER_TIMEOUT_MS = 15_000;
 const ACCESS_RULES_TIMEOUT_MS = 5000;
 /** A stalled disk must not hold up the exit. */
 const EXIT_FLUSH_TIMEOUT_MS = 1000;
@@ -144,7 +142,8 @@ export async function superviseMember(
       await supervisor.operator.reads
         .drain(name, settings.failover.drainTimeoutMs)
         .catch((error: Error) => warn(`${name} stops although it may still serve reads: ${error.message}`));
-      await switchOverIfPrimary(supervisor, name, scaleDown, context);
+      const listSuccessors = async () => (await scaleDown?.listSuccessors()) ?? [null];
+      await supervisor.operator.prepareMemberStop(name, { listSuccessors, warn });
       await scaleDown?.removeIfSurplus(name);
       events.append(
         createUnsavedEvent(
@@ -307,29 +306,4 @@ function buildAgentOptionsForAllSecrets(config: ServiceSettings, resources: Memb
       .map(old => deriveAgentLogin(old).password),
   };
   return { ...options, credentials };
-}
-
-/**
- * If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a
- * failover. The switchover is attempted if any replica is running. A synchronous standby is not required, because
- * asynchronous clusters have none. The agents decide whether a replica is eligible. If no replica is, the primary
- * just stops.
- */
-async function switchOverIfPrimary(
-  supervisor: Supervisor,
-  name: string,
-  scaleDown: ScaleDown | undefined,
-  { info }: ServiceContext,
-): Promise<void> {
-  const { primary, members } = supervisor.status();
-  if (primary !== name || !members.some(({ role, state }) => role === 'replica' && state === 'running')) return;
-  for (const to of (await scaleDown?.listSuccessors()) ?? [null]) {
-    try {
-      await supervisor.operator.perform({ kind: 'switchover', to }, SWITCHOVER_TIMEOUT_MS);
-      return;
-    } catch (error) {
-      info(`${to === null ? 'No other member could' : `${to} could not`} take over: ${(error as Error).message}`);
-      if (!(error instanceof UnderstudyError && error.code === 'intent-refused')) return;
-    }
-  }
 }

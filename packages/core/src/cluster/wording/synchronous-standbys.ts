@@ -9,5 +9,5 @@ export function formatCommitQuorum({ cohort, acks }: Pick<CommitQuorum, 'cohort'
   return acks === 1 ? cohort.join(' or ') : `any ${acks} of ${cohort.join(', ')}`;
 }
 
-/** A clause that a command prints when it leaves a primary that has no synchronous standby yet, and does not wait for one. */
+/** A clause for a command that leaves a primary that has no synchronous standby yet, and waits for none. */
 export const ALONE_UNTIL_FIRST_REPLICA = 'writes continue without protection until the first replica has caught up';

@@ -7,7 +7,8 @@ import type { ClusterPromotionOptions } from '../standby/promotion.ts';
 
 /** An operation that an operator requests. */
 export type OperationRequest =
-  | { readonly kind: 'switchover'; readonly to: MemberId | null }
+  /** With `acceptDataLoss`, unlogged tables that cannot be kept are emptied. */
+  | { readonly kind: 'switchover'; readonly to: MemberId | null; readonly acceptDataLoss?: boolean | undefined }
   | ({ readonly kind: 'failover'; readonly to: MemberId | null; readonly acceptDataLoss: boolean } & ArchiveOption)
   | { readonly kind: 'pause' }
   | { readonly kind: 'resume' }

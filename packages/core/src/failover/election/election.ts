@@ -33,6 +33,7 @@ import {
   getDueSequenceAdvance,
   hasElectionQuorum,
   hasOtherCollations,
+  isStopping,
   isWalAncestor,
   lacksLibraryOfPrimary,
   lagBytes,
@@ -127,7 +128,7 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   const term = getHighestTerm(view.state);
   const votes = collectVotes(view, term, nowMs);
   const elapsedMs = nowMs - view.local.observed.proposalAtMs;
-  const outcome = chooseWinner(view, rule, votes, nowMs);
+  const outcome = chooseWinner(view, rule, withoutStoppingCandidates(view, votes), nowMs);
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
     if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
@@ -142,6 +143,16 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   // still starting may yet vote with the newest commits.
   if (!missing.some(id => isMemberLost(view, id))) return [createAlarmDecision('election-waits', inputs)];
   return [createAlarmDecision(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
+}
+
+/**
+ * A member whose service is stopping still votes. It can win only where it must pass on commits that the others lack,
+ * which needs a voter that can succeed it. Alone it would begin a term that no other member can continue.
+ */
+function withoutStoppingCandidates({ state }: AgentView, votes: readonly ElectionVote[]): readonly ElectionVote[] {
+  const staying = votes.filter(({ id }) => !isStopping(state.members[id]));
+  if (staying.some(({ id, isPromotableNow }) => isPromotableNow && canBecomePrimary(state.members[id]))) return votes;
+  return votes.map(vote => (staying.includes(vote) ? vote : { ...vote, isPromotableNow: false }));
 }
 
 /**
@@ -276,14 +287,15 @@ function hasAllWalOfSwitchover(
 
 /**
  * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by the WAL
- * left to replay, then by name. A member comes last if its promotion has just failed, if it sorts text differently,
- * or if it lacks a library.
+ * left to replay, then by name. A member comes last if it is stopping, if its promotion has just failed, if it sorts
+ * text differently, or if it lacks a library.
  */
 function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
   const requestedPrimary = getRequestedPrimary(view.state.intent);
   const failedWinner = view.state.rule?.established === false ? view.state.rule.primary : null;
   const primaryReport = view.state.rule && getMemberReport(view, view.state.rule.primary);
   const rank = (id: MemberId): number => {
+    if (isStopping(view.state.members[id])) return -3000;
     if (id === requestedPrimary) return 1001;
     const report = getMemberReport(view, id);
     const isUnfit =

@@ -72,8 +72,11 @@ export type AgentAction =
   | { readonly kind: 'confirm'; readonly term: number }
   /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
-  /** Shut the server down cleanly, and kill it if the shutdown makes no progress for `timeoutMs`. */
-  | { readonly kind: 'shutdown'; readonly timeoutMs: number }
+  /**
+   * Shut the server down cleanly, and kill it if the shutdown makes no progress for `timeoutMs`. With
+   * `unlessUnloggedData`, leave a server running that has unlogged tables, and record them in `unloggedData`.
+   */
+  | { readonly kind: 'shutdown'; readonly timeoutMs: number; readonly unlessUnloggedData?: boolean }
   /**
    * Repair a server whose WAL diverged at `fromLsn`. Save the diverged WAL, then rewind if that is safe, or else clone
    * again.

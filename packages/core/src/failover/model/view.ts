@@ -120,6 +120,8 @@ export interface LocalAgentState {
    * unknown.
    */
   readonly routersDrained: boolean;
+  /** The unlogged tables for whose sake the server was not shut down for the pending switchover, as text. */
+  readonly unloggedData?: string | undefined;
   /** Names of the managed physical slots (understudy_*) on this server, or null while unknown. */
   readonly managedSlots: readonly string[] | null;
   /** All slots on this server at the last observation. */

@@ -74,13 +74,25 @@ function handleSwitchoverRequest(
 ): readonly AgentDecision[] {
   const check = checkSwitchover(view.state, rule, server, getLiveReports(view, nowMs), intent.to);
   if (check.kind === 'refused') return [rejectOperatorRequest(view, `${check.reason} Nothing was changed.`)];
+  const { unloggedData } = view.local;
+  if (unloggedData !== undefined)
+    return [
+      rejectOperatorRequest(
+        view,
+        `Switchover refused: it would empty unlogged tables that were created while it waited: ${unloggedData}. Run the command again.`,
+      ),
+    ];
   const { target } = check;
   const waitedMs = nowMs - view.local.observed.intentAtMs;
   const { drainTimeoutMs } = view.config;
   if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
   const reason = `Switchover to ${target}: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
   return [
-    createDecision({ kind: 'shutdown', timeoutMs: drainTimeoutMs }, reason, { target, waitedMs: Math.round(waitedMs) }),
+    createDecision(
+      { kind: 'shutdown', timeoutMs: drainTimeoutMs, ...(intent.keepsUnloggedData && { unlessUnloggedData: true }) },
+      reason,
+      { target, waitedMs: Math.round(waitedMs) },
+    ),
   ];
 }
 

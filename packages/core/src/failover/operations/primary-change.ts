@@ -5,7 +5,13 @@
 
 import { formatBytes } from '../../cluster/bytes.ts';
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { formatLibraries, hasOtherCollations, lagBytes, listLibrariesOnlyOnPrimary } from '../../cluster/index.ts';
+import {
+  formatLibraries,
+  hasOtherCollations,
+  isStopping,
+  lagBytes,
+  listLibrariesOnlyOnPrimary,
+} from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -128,6 +134,7 @@ function findTargetBlocker(
   if (target === rule.primary) return `${target} is already the primary`;
   if (spec.applyDelayMs > 0) return `${target} is a delayed replica`;
   if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
+  if (isStopping(spec)) return `the service of ${target} is stopping, or has been stopped`;
   const report = reports.get(target);
   if (report === undefined) return `${target} does not answer`;
   if (report.isDamaged) return `${target} has corrupt data`;

@@ -7,6 +7,7 @@ import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule, WalSender
 import {
   alwaysBlocksWhenAlone,
   blocksWhenAlone,
+  isStopping,
   lagBytes,
   listPossibleStandbys,
   parseReplicaApplicationName,
@@ -92,6 +93,7 @@ export function computeDesiredSyncQuorum(
     return (
       flushLsn !== null &&
       getDiskFailingMs(id) === 0 &&
+      !isStopping(members[id]) &&
       isMemberLive(view, id, nowMs) &&
       lagBytes(server.flushLsn, flushLsn) <= MAX_JOIN_LAG_BYTES
     );
@@ -116,7 +118,10 @@ export function computeDesiredSyncQuorum(
       candidates.filter(other => streaming.has(other)),
     );
   };
-  const cohort = candidates.filter(id => !isSpared(id));
+  const current = candidates.filter(id => !isSpared(id));
+  const cohort = canDropStoppingMembers(view.state, rule, server, current)
+    ? current.filter(id => !isStopping(members[id]))
+    : current;
   // If no replica is usable and the primary must not be alone, the current cohort is left in place, so that writes
   // wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or
   // zone are dropped.
@@ -135,6 +140,20 @@ export function computeDesiredSyncQuorum(
   return eligibleCurrentMembers.length === 0
     ? chooseBlockingSyncQuorum(view.state, rule.primary)
     : { cohort: eligibleCurrentMembers, acks: Math.min(rule.acks, eligibleCurrentMembers.length) };
+}
+
+/**
+ * Returns true if commits do not need the stopping members of `cohort`. An election would need their votes for as long
+ * as they stay in it.
+ */
+export function canDropStoppingMembers(
+  { members, durability }: ClusterState,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
+  cohort: readonly MemberId[],
+): boolean {
+  const streaming = getStreamingMembers(server, rule);
+  return cohort.filter(id => streaming.has(id) && !isStopping(members[id])).length >= durability.acks;
 }
 
 /** The time that the primary took to start or to be promoted does not count, because no replica could stream then. */
@@ -216,6 +235,7 @@ function describeSyncStandbyChange(
   const explainRemoval = (id: MemberId): string => {
     if (state.members[id]?.lifecycle !== 'member') return 'it is being removed';
     if (state.durability.mode === 'async') return 'replication is now configured as asynchronous';
+    if (isStopping(state.members[id])) return 'its service is stopping';
     if (members[id]?.report.server.kind === 'failing') return 'it cannot write to its disk';
     if (members[id]?.report.replayBlocker) return 'a long read holds its replay back';
     return getStreamingMembers(server, rule).has(id) ? 'the configuration excludes it' : 'it has stopped streaming WAL';

@@ -22,13 +22,13 @@ interface Flags {
   readonly follows?: string;
 }
 
-export function buildSwitchoverOperation({ to }: Flags): CliOperation {
+export function buildSwitchoverOperation({ to, acceptDataLoss }: Flags): CliOperation {
   return {
     command: 'switchover',
-    body: { to },
+    body: { to, acceptDataLoss },
     progressText: `Switching over to ${to ?? 'the best replica'}`,
     confirmationPrompt: `${to ?? 'The best replica'} will become the primary. Clients wait for a moment. Continue?`,
-    planQuery: { kind: 'switchover', member: to },
+    planQuery: { kind: 'switchover', member: to, acceptDataLoss: acceptDataLoss?.toString() },
   };
 }
 

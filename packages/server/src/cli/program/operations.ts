@@ -34,6 +34,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     createOperationLoader('buildSwitchoverOperation'),
   )
     .option('--to <id>', 'the new primary (default: the best replica)')
+    .option('--accept-data-loss', 'empty the unlogged tables that cannot be kept')
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION);
   define(
