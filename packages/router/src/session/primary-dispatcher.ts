@@ -98,6 +98,8 @@ export class PrimaryDispatcher {
     const { topologyTracker, primaryDrain } = this.#components.context;
     const { primary } = topologyTracker.topology;
     if (primary.kind !== 'draining') return primary.kind === 'open' ? primary.server : null;
+    // The drain waits for this session's cursor, as it does for an open transaction.
+    if (this.#components.state.pins.has('cursors with hold')) return primary.server;
     if (request.effects.some(createsPin) || request.statements.some(({ type }) => type === 'maintenance')) return null;
     return primaryDrain.admits(this.#getKind(request, describeRequest(request)), request.arrivedAtMs)
       ? primary.server

@@ -457,7 +457,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /**
    * True while a transaction, a statement or an audit (the query for session state after a transaction) is in progress
-   * on the primary. Interrupting the audit would lose the session's state.
+   * on the primary, or a cursor WITH HOLD is open there. Interrupting the audit would lose the session's state.
    */
   get isBusyOnPrimary(): boolean {
     const { state, inFlight } = this.#components;
@@ -466,6 +466,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const hasOpenTransaction = state.hasBackendTransaction && !state.isTransactionOnReplica;
     return (
       hasOpenTransaction ||
+      state.pins.has('cursors with hold') ||
       this.#outcomeHandler.auditor.isAuditingPrimary ||
       state.pins.areUnconfirmed ||
       state.awaitingCatalog?.hasDeferredAudit ||
@@ -476,7 +477,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** True in an idle transaction, and while the client is to send or to fetch more rows. */
   get waitsForClient(): boolean {
     const pending = this.#components.inFlight.head?.connection.pendingResponses;
-    if (pending === undefined) return this.activity === 'in-transaction';
+    if (pending === undefined) {
+      const { activity } = this;
+      return activity === 'idle' ? this.#components.state.pins.has('cursors with hold') : activity === 'in-transaction';
+    }
     return pending.size === 0 || pending.isCopyingIn || this.#socket.writableNeedDrain;
   }
 
