@@ -606,6 +606,7 @@ export class Agent {
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,
       ...this.#settingsMonitor.reportFields,
       ...this.#settingsRollback.reportFields,
+      ...this.#settingsSync.reportFields,
       ...this.#accessSync.reportFields,
       openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,

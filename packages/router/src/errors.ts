@@ -261,6 +261,13 @@ export const commitNotReplicatedError = (): RouterFailure =>
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
   );
+export const settingsNotStoredError = (): RouterFailure =>
+  error(
+    '08007',
+    'the cluster has not confirmed the change of ALTER SYSTEM: its outcome is unknown',
+    'The primary has the change, but a failover may lose it.',
+    'See `understudy status`, and run the statement again.',
+  );
 /** The session has lost `lostState` with a server, and is closed. 08007 means that a commit is in doubt as well. */
 export const sessionStateLostError = (
   lostState: readonly string[],

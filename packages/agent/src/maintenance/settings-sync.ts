@@ -13,7 +13,7 @@ import {
   withSettingChanges,
 } from '@understudy/core/cluster';
 import { exists, readIfExists, watchDirectory, writeFileAtomically } from '@understudy/os';
-import { type FSWatcher, rm } from '@understudy/os/fs';
+import { type FSWatcher, rm, stat } from '@understudy/os/fs';
 import { parseAutoConf, withAutoConfChanges } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 
@@ -57,6 +57,8 @@ export class ClusterSettingsSync {
   #retryAtMs = 0;
   #lastErrorMessage: string | null = null;
   #watch: { readonly pid: number; readonly watcher: FSWatcher | null } | null = null;
+  /** The version of the file that the store last agreed with, and when it first and last did (monotonic clock). */
+  #stored = { version: '', firstAtMs: 0, lastAtMs: 0, untilWallMs: 0 };
 
   constructor(deps: SettingsSyncDeps) {
     this.#deps = deps;
@@ -66,6 +68,10 @@ export class ClusterSettingsSync {
   get delaysStart(): boolean {
     const isUnchecked = this.#isChecking && this.#checkedVersion !== this.#wantedVersion;
     return (isUnchecked || this.#isWriting) && this.#deps.server.pid === null;
+  }
+
+  get reportFields(): Pick<MemberReport, 'settingsStoredUntilMs'> {
+    return { settingsStoredUntilMs: this.#stored.untilWallMs };
   }
 
   get #autoConfPath(): string {
@@ -96,7 +102,7 @@ export class ClusterSettingsSync {
   async #check(state: ClusterState): Promise<void> {
     const version = this.#wantedVersion;
     this.#isChecking = true;
-    const proposal = await this.#syncFile(state).catch((error: Error) => {
+    const proposal = await this.#syncFileAndRecord(state).catch((error: Error) => {
       this.#reportError(error);
       if (this.#isWriting) this.#retryAtMs = performance.now() + RETRY_MS;
       return null;
@@ -107,6 +113,26 @@ export class ClusterSettingsSync {
     this.#checkedVersion = version;
     this.#isChecking = false;
     this.#isWriting = false;
+  }
+
+  /**
+   * A router reads the clock a little after its ALTER SYSTEM, and waits until a later time is reported. Each new time
+   * makes the routers rebuild their topology, so the intervals double while the file stays the same.
+   */
+  async #syncFileAndRecord(state: ClusterState): Promise<SettingsProposal | null> {
+    const [nowMs, untilWallMs] = [performance.now(), Date.now()];
+    const proposal = await this.#syncFile(state);
+    if (proposal !== null || state.rule?.primary !== this.#deps.member) return proposal;
+    // ALTER SYSTEM replaces the file even if the text stays the same.
+    const version = await stat(this.#autoConfPath).then(
+      ({ ino, mtimeMs }) => `${ino} ${mtimeMs}`,
+      () => 'absent',
+    );
+    const { firstAtMs, lastAtMs } = this.#stored;
+    if (version !== this.#stored.version) this.#stored = { version, firstAtMs: nowMs, lastAtMs: nowMs, untilWallMs };
+    else if (nowMs - lastAtMs >= lastAtMs - firstAtMs)
+      this.#stored = { version, firstAtMs, lastAtMs: nowMs, untilWallMs };
+    return null;
   }
 
   async #syncFile(state: ClusterState): Promise<SettingsProposal | null> {

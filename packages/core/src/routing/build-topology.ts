@@ -81,6 +81,7 @@ export function buildTopology(
     ...(report?.agentXids ? { agentXids: report.agentXids } : {}),
     ...(report?.sequenceAdvance ? { sequenceAdvance: report.sequenceAdvance } : {}),
     ...(state.crashRestart ? { crashRestart: state.crashRestart } : {}),
+    ...(report?.settingsStoredUntilMs === undefined ? {} : { settingsStoredUntilMs: report.settingsStoredUntilMs }),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'
       ? { startedAtMs: report.startedAtMs }

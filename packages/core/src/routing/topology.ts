@@ -114,6 +114,8 @@ export interface Topology {
   readonly firstOpenXid?: string;
   /** The transactions with which the agent has advanced the sequences of a recently promoted primary. */
   readonly agentXids?: AgentXids;
+  /** See `MemberReport.settingsStoredUntilMs`. Absent if nothing stores the settings of the primary. */
+  readonly settingsStoredUntilMs?: number;
   /** Set while writes must wait, unless their database is ready. */
   readonly sequenceAdvance?: SequenceAdvanceProgress;
   /** The last time that a crashed primary was restarted in place, in this or an earlier term. */

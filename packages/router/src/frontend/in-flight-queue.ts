@@ -71,6 +71,8 @@ export interface InFlightObserver {
    * `ClientStream` method that should deliver the notification.
    */
   onNotification(): 'forwardNotification' | 'deferNotification';
+  /** The server has answered an ALTER SYSTEM. Calls `finish` when the response may end, with the error to report. */
+  confirmSettings(entry: InFlightRequest, finish: (failure: RouterFailure | null) => void): void;
   /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void;
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
@@ -184,7 +186,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   onResponse(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const entry: Entry | undefined = this.head;
     if (entry?.connection !== from) return from.destroy(new ProtocolError('an answer that no statement waits for'));
-    if (type === BackendMessageType.readyForQuery) return this.#onReady(entry);
+    if (type === BackendMessageType.readyForQuery)
+      return entry.hasCompletedStatement && describeRequest(entry.request).altersSystem
+        ? this.#onReadyAfterAlterSystem(entry)
+        : this.#onReady(entry);
     if (entry.request.progress.resultTypeChanged) {
       // The backend would return a result whose columns differ from those described to the client. A server notices
       // that only after it has described the parameters.
@@ -364,6 +369,16 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   /** Call this before each cancel. */
   forgetLastCancel(): void {
     this.hasOutlivedCancel = false;
+  }
+
+  /** The request stays in flight meanwhile, so a switchover waits for it, and the loss of its server is noticed. */
+  #onReadyAfterAlterSystem(entry: Entry): void {
+    this.#observer.confirmSettings(entry, failure => {
+      if (entry !== this.head) return;
+      entry.replacementError ??= failure;
+      this.#onReady(entry);
+      this.#observer.flushClient();
+    });
   }
 
   #onReady(entry: Entry): void {

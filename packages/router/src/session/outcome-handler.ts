@@ -46,6 +46,7 @@ import { updateStatelessTables } from '../state/stateless-tables.ts';
 import { SessionAuditor } from './auditor.ts';
 import { isErrorOfReadOnlyTransaction, learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
+import { waitUntilSettingsAreStored } from './stored-settings.ts';
 
 type Components = Omit<AllComponents, 'earlyBegin' | 'recordRoute'>;
 
@@ -280,6 +281,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
         performance.now(),
       );
     if (hasCommit && sequenceHold.isExpectingRead) sequenceHold.onCommit(performance.now());
+  }
+
+  confirmSettings({ connection }: InFlightRequest, finish: (failure: RouterFailure | null) => void): void {
+    void waitUntilSettingsAreStored(this.#components.context, connection).then(
+      failure => this.#loop.ended || finish(failure),
+    );
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {

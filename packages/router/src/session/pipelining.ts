@@ -30,6 +30,8 @@ export class PipelineGate {
     if (previous.isStandalone) return true;
     // Only the response shows whether such a request has begun or ended a transaction.
     if (describeRequest(previous.request).hasUnknownText) return true;
+    // The end of the response waits for the store, and no later response may overtake it.
+    if (describeRequest(previous.request).altersSystem) return true;
     // The backend would answer a COMMIT without the error of the refused message.
     if (previous.request.progress.hasRefusedMessage) return true;
     // After a failed preamble, the server skips only one request.

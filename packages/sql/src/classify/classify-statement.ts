@@ -149,7 +149,7 @@ const STATEMENT_KINDS: { readonly [Type in keyof NodeFields]?: StatementKind<Nod
   },
   ReindexStmt: MAINTENANCE,
   CheckPointStmt: MAINTENANCE,
-  AlterSystemStmt: MAINTENANCE,
+  AlterSystemStmt: { classify: (fields, input) => classifyCommand(maintenance('alters-system'), fields, input) },
 
   // Databases
   CreatedbStmt: command(({ options }) => wholeDatabase(getOptionText(options, 'template') ?? 'template1')),

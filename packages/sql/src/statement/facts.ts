@@ -28,6 +28,8 @@ export type StatementFact =
   | 'may-remove-code'
   /** ALTER EXTENSION … UPDATE, whose script needs the library that is installed now. */
   | 'updates-extension'
+  /** ALTER SYSTEM, whose change the cluster has yet to store when the server has answered. */
+  | 'alters-system'
   /** The parser has failed, and the next attempt may succeed. */
   | 'provisional';
 

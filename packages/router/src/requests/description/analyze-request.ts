@@ -80,6 +80,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
   const mayWriteDespiteClassification = usedStaleCatalog || queries.some(mayWriteUnnoticed);
   return {
     queries,
+    altersSystem: statements.some(({ facts }) => facts.has('alters-system')),
     hasUnknownText: statements.some(each => each.kind === 'unknown'),
     mayWrite,
     mayWriteDespiteClassification,

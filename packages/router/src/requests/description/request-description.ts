@@ -28,6 +28,7 @@ export interface RequestDescription {
 
   /** True if the request runs a text that was not analyzed. `statusAfter` is then no prediction. */
   readonly hasUnknownText: boolean;
+  readonly altersSystem: boolean;
 
   // ---- What the request may do
 
