@@ -11,7 +11,7 @@ import type { SessionContext } from '../frontend/session-context.ts';
 /** An idle agent that cannot watch the file reads it every ten seconds. */
 const TIMEOUT_MS = 15_000;
 const POLL_MS = 10;
-const CLOCK_QUERY = 'SELECT extract(epoch FROM clock_timestamp()) * 1000';
+const CLOCK_QUERY = 'SELECT extract(epoch FROM pg_catalog.clock_timestamp())';
 
 /** Resolves with null once the store has the change, or if no store keeps the settings. Never rejects. */
 export async function waitUntilSettingsAreStored(
@@ -26,7 +26,7 @@ export async function waitUntilSettingsAreStored(
     .getMonitor(member)
     ?.query(CLOCK_QUERY)
     .then(
-      rows => (changedBeforeMs = Number(rows[0]?.[0])),
+      rows => (changedBeforeMs = Number(rows[0]?.[0]) * 1000),
       () => undefined,
     );
   for (const deadlineAtMs = performance.now() + TIMEOUT_MS; performance.now() < deadlineAtMs;) {
