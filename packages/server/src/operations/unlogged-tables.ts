@@ -65,14 +65,14 @@ export class UnloggedTablePreserver {
     }
   }
 
-  /** Calls `onLoss` with a clause if there may be unlogged relations beside the returned ones. */
+  /**
+   * Calls `onLoss` with a clause if there are unlogged relations beside the returned ones. Returns none if they cannot
+   * be listed, because the primary's agent looks for them again before it stops the server.
+   */
   async #listPreservable(onLoss: (why: string) => void): Promise<readonly UnloggedRelation[]> {
     const endpoint = this.#primaryEndpoint();
     if (endpoint === null) return [];
-    const { preserved, lost } = await listUnloggedRelations(endpoint).catch((error: Error) => {
-      onLoss(`they cannot be listed (${error.message})`);
-      return { preserved: [], lost: [] };
-    });
+    const { preserved, lost } = await listUnloggedRelations(endpoint).catch(() => ({ preserved: [], lost: [] }));
     if (lost.length > 0)
       onLoss(`${formatRelationNames(lost)} would exceed the size limit, or their database allows no connections`);
     return preserved;

@@ -79,7 +79,7 @@ function handleSwitchoverRequest(
     return [
       rejectOperatorRequest(
         view,
-        `Switchover refused: it would empty unlogged tables that were created while it waited: ${unloggedData}. Run the command again.`,
+        `Switchover refused: it would empty unlogged tables that are new, or were not found before: ${unloggedData}. Run the command again, or see --accept-data-loss.`,
       ),
     ];
   const { target } = check;
