@@ -23,12 +23,15 @@ async function startNode(answer: Answerer): Promise<{ url: string; paths: string
 
 /** No attempt times out during a test. */
 function connect(nodes: readonly { url: string }[], login: { user: string; password: string } | null = null) {
-  const gateway = new EtcdGateway({
-    endpoints: nodes.map(({ url }) => url),
-    tls: null,
-    login,
-    attemptTimeoutMs: 3_600_000,
-  });
+  const gateway = new EtcdGateway(
+    {
+      endpoints: nodes.map(({ url }) => url),
+      tls: null,
+      login,
+      attemptTimeoutMs: 3_600_000,
+    },
+    'probe',
+  );
   onTestFinished(() => gateway.close());
   return gateway;
 }
@@ -69,6 +72,36 @@ test('G20: a read does not wait for silent nodes, and the next one begins with t
   expect(await gateway.call('kv/put', {})).toEqual({ count: 1 });
   expect(nodes.map(({ paths }) => paths.includes('kv/put'))).toEqual([false, false, true]);
 });
+
+test('G20: a write and a stream leave a silent node once another node answers', async () => {
+  const gateway = connect([await startNode(() => null), await startNode(() => ({ count: 1 }))]);
+  const ended = Promise.withResolvers<Error>();
+  await gateway.stream('watch', {}, { onLine: () => undefined, onEnd: ended.resolve });
+  expect(await gateway.call('kv/put', {})).toEqual({ count: 1 });
+  expect((await ended.promise).message).toContain('does not answer');
+}, 10_000);
+
+test('G20: a write that was lost with the leader is sent again, but not one that is only slow', async () => {
+  let [probes, puts] = [0, 0];
+  const probesAtPuts: number[] = [];
+  const follower = await startNode(path => {
+    const header = { raft_term: path === 'kv/range' && ++probes < 8 ? '2' : '3' };
+    if (path === 'kv/put') probesAtPuts.push(probes);
+    return path === 'kv/put' && ++puts === 1 ? null : { header };
+  });
+  const gateway = connect([follower]);
+  await gateway.read('kv/range', {});
+  await gateway.call('kv/put', {});
+  expect(probesAtPuts).toEqual([1, 8]);
+}, 10_000);
+
+test('G20: while a node is silent, a read asks again those that had no leader', async () => {
+  let requests = 0;
+  const electing = await startNode(() =>
+    ++requests < 3 ? { code: 14, message: 'etcdserver: no leader' } : { count: 1 },
+  );
+  expect(await connect([await startNode(() => null), electing]).read('kv/range', {})).toEqual({ count: 1 });
+}, 10_000);
 
 test('a read that no node can answer fails with the explanation of a node', async () => {
   const leaderless = await startNode(() => ({ code: 14, message: 'etcdserver: no leader' }));

@@ -64,6 +64,10 @@ const NO_LOGIN_ERROR = /permission denied|user name not found|user not found/;
 const LEARNER_ERROR = /not supported for learner/;
 /** A read also asks the next node when it has had no answer for this long. */
 const HEDGE_AFTER_MS = 50;
+/** A node that owes the answer to a write, or an event of a watch, is probed this often. */
+const PROBE_INTERVAL_MS = 100;
+/** A node is given up if it has still not answered a read this long after another node has. */
+const GIVE_UP_AFTER_MS = 400;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
 /**
@@ -88,6 +92,12 @@ export interface EtcdStream {
   close(reason: Error): void;
 }
 
+/** A request to one node. */
+interface Attempt {
+  readonly endpoint: string;
+  readonly controller: AbortController;
+}
+
 /**
  * Sends each request to one etcd node after another until one responds. A node that fails moves to the end of the list.
  */
@@ -99,11 +109,22 @@ export class EtcdGateway {
   readonly #streams = new Set<EtcdStream>();
   /** The discovered endpoints that have answered `checkNodes`. */
   readonly #reached = new Set<string>();
+  readonly #probeKey: string | null;
+  /** The endpoints for which a probe is in flight. */
+  readonly #probed = new Set<string>();
+  readonly #attempts = new Set<Attempt>();
+  /** The highest term of etcd's leaders that an answer has shown. */
+  #raftTerm: number | null = null;
   #token: string | null = null;
   #lastLoginMs = Number.POSITIVE_INFINITY;
   #closed = false;
 
-  constructor(options: EtcdOptions) {
+  /**
+   * @param probeKey A key that this client may read, in base64. With it, the gateway finds out why a `call` is late
+   *   and need not wait for the timeout. Such a call must be safe to repeat.
+   */
+  constructor(options: EtcdOptions, probeKey: string | null = null) {
+    this.#probeKey = probeKey;
     this.#options = options;
     this.#endpoints = options.endpoints;
     this.#tls = options.tls;
@@ -158,9 +179,55 @@ export class EtcdGateway {
     });
   }
 
-  /** Sends a request, trying each node at most once (twice if a new login is needed). Throws `EtcdError`. */
+  /** Sends a request to one node after another, until one answers. Throws `EtcdError`. */
   async call<Result>(path: string, body: object): Promise<Result> {
-    return await this.#send(path, body, null);
+    let lastError = new EtcdError('unreachable', 'etcd has no endpoints');
+    for (const endpoint of this.#endpoints) {
+      try {
+        return await this.#callNode<Result>(endpoint, path, body);
+      } catch (failure) {
+        if ((failure as EtcdError).kind === 'refused') throw failure;
+        lastError = chooseExplanation(lastError, failure as EtcdError);
+        this.deprioritize(endpoint);
+      }
+    }
+    throw lastError;
+  }
+
+  /** A node passes a write on to its leader, and gives no answer if that leader is lost. The write is then repeated. */
+  async #callNode<Result>(endpoint: string, path: string, body: object): Promise<Result> {
+    for (;;) {
+      const [controller, term] = [new AbortController(), this.#raftTerm];
+      const leaderChange = new EtcdError('unreachable', 'the leader of etcd has changed');
+      const repeatIfLost = (): void => {
+        if (term !== null && this.#raftTerm !== term) controller.abort(leaderChange);
+      };
+      try {
+        return await this.probeUntil(this.#attempt<Result>(endpoint, path, body, controller), endpoint, repeatIfLost);
+      } catch (error) {
+        if (error !== leaderChange) throw error;
+      }
+    }
+  }
+
+  /**
+   * Returns the result of `work`, which depends on this node. While that is late, reads show whether the node is lost,
+   * in which case its requests and streams fail. A node that only has a slow disk answers those reads.
+   */
+  async probeUntil<Result>(work: Promise<Result>, endpoint: string, afterProbe?: () => void): Promise<Result> {
+    const probe = (): void => {
+      afterProbe?.();
+      if (this.#probeKey === null || this.#probed.has(endpoint)) return;
+      this.#probed.add(endpoint);
+      void this.#race('kv/range', { key: this.#probeKey, count_only: true }, this.#listWithFirst(endpoint))
+        .catch(() => undefined)
+        .then(() => {
+          this.#probed.delete(endpoint);
+          afterProbe?.();
+        });
+    };
+    const timer = setInterval(probe, PROBE_INTERVAL_MS);
+    return await work.finally(() => clearInterval(timer));
   }
 
   /**
@@ -168,48 +235,93 @@ export class EtcdGateway {
    * machine does not delay it, and the first answer counts.
    */
   async read<Result>(path: string, body: object): Promise<Result> {
-    return await this.#send(path, body, HEDGE_AFTER_MS);
+    return await this.#race(path, body, this.#endpoints);
   }
 
-  #send<Result>(path: string, body: object, hedgeAfterMs: number | null): Promise<Result> {
+  /** Rejects once each node has failed. Until then, those that have failed are asked again: they may be electing. */
+  #race<Result>(path: string, body: object, endpoints: readonly string[]): Promise<Result> {
     const { promise, resolve, reject } = Promise.withResolvers<Result>();
-    const untried = [...this.#endpoints];
+    const [asked, failed, answered] = [new Set<string>(), new Set<string>(), new Set<string>()];
     let lastError = new EtcdError('unreachable', 'etcd has no endpoints');
-    let [pending, isSettled] = [0, false];
+    let isSettled = false;
     let timer: NodeJS.Timeout | undefined;
     const settle = (): void => {
       isSettled = true;
       clearTimeout(timer);
     };
-    const tryNext = (): void => {
-      clearTimeout(timer);
-      const endpoint = untried.shift();
-      if (endpoint === undefined) return pending === 0 ? reject(lastError) : undefined;
-      pending += 1;
-      if (hedgeAfterMs !== null) timer = setTimeout(tryNext, hedgeAfterMs);
-      this.#withAuthToken(endpoint, token => this.#post<Result>(endpoint, path, body, token)).then(
+    const ask = (endpoint: string): void => {
+      const earlier = [...asked].filter(other => other !== endpoint);
+      asked.add(endpoint);
+      this.#attempt<Result>(endpoint, path, body).then(
         result => {
-          // The node has overtaken one that is late.
-          if (!isSettled && pending > 1)
-            this.#endpoints = [endpoint, ...this.#endpoints.filter(other => other !== endpoint)];
+          answered.add(endpoint);
+          if (!isSettled && earlier.length > 0) this.#overtake(endpoint, earlier, answered);
           settle();
           resolve(result);
         },
         (failure: EtcdError) => {
-          pending -= 1;
-          if (failure.kind === 'refused') {
+          const isFirstFailure = !failed.has(endpoint);
+          failed.add(endpoint);
+          if (failure.kind !== 'refused' && isFirstFailure) this.deprioritize(endpoint);
+          if (isSettled) return;
+          lastError = failure.kind === 'refused' ? failure : chooseExplanation(lastError, failure);
+          if (failure.kind === 'refused' || failed.size === endpoints.length) {
             settle();
-            return reject(failure);
+            return reject(lastError);
           }
-          // A node's own explanation says more than a failed connection to another node.
-          if (failure.status !== null || lastError.status === null) lastError = failure;
-          this.deprioritize(endpoint);
-          if (!isSettled) tryNext();
+          if (isFirstFailure) askNext();
+          setTimeout(() => isSettled || ask(endpoint), HEDGE_AFTER_MS);
         },
       );
     };
-    tryNext();
+    const askNext = (): void => {
+      clearTimeout(timer);
+      const endpoint = endpoints.find(each => !asked.has(each));
+      if (endpoint === undefined) return;
+      timer = setTimeout(askNext, HEDGE_AFTER_MS);
+      ask(endpoint);
+    };
+    if (endpoints.length === 0) reject(lastError);
+    askNext();
     return promise;
+  }
+
+  /** Prefers the node that has answered a read first. The requests to the others fail unless those answer it soon. */
+  #overtake(winner: string, others: readonly string[], answered: ReadonlySet<string>): void {
+    this.#endpoints = this.#listWithFirst(winner);
+    const late = [...this.#attempts].filter(({ endpoint }) => others.includes(endpoint));
+    const giveUp = (): void => {
+      for (const { endpoint, controller } of late)
+        if (!answered.has(endpoint)) controller.abort(new Error(`no answer, although ${winner} answers`));
+    };
+    setTimeout(giveUp, GIVE_UP_AFTER_MS).unref();
+  }
+
+  #listWithFirst(endpoint: string): readonly string[] {
+    return [endpoint, ...this.#endpoints.filter(other => other !== endpoint)];
+  }
+
+  async #attempt<Result>(
+    endpoint: string,
+    path: string,
+    body: object,
+    controller: AbortController = new AbortController(),
+  ): Promise<Result> {
+    const attempt = { endpoint, controller };
+    this.#attempts.add(attempt);
+    try {
+      const { signal } = controller;
+      const result = await this.#withAuthToken(
+        endpoint,
+        token => this.#post<Result & { header?: { raft_term?: string } }>(endpoint, path, body, token, signal),
+        signal,
+      );
+      const term = result.header?.raft_term;
+      if (term !== undefined) this.#raftTerm = Math.max(this.#raftTerm ?? 0, Number(term));
+      return result;
+    } finally {
+      this.#attempts.delete(attempt);
+    }
   }
 
   /** True if a request has needed a login, which shows that etcd's authentication is on. */
@@ -316,7 +428,11 @@ export class EtcdGateway {
    * Runs a request with the auth token. Logs in, once, if etcd asks for that: at first, and after the token has expired
    * or the node was restarted. Requests that need no login thus work without a quorum, and before there are users.
    */
-  async #withAuthToken<Result>(endpoint: string, send: (token: string | null) => Promise<Result>): Promise<Result> {
+  async #withAuthToken<Result>(
+    endpoint: string,
+    send: (token: string | null) => Promise<Result>,
+    signal?: AbortSignal,
+  ): Promise<Result> {
     const { login } = this.#options;
     if (!login) return await send(null);
     const cachedToken = this.#token;
@@ -334,6 +450,7 @@ export class EtcdGateway {
       LOGIN_PATH,
       { name: login.user, password: login.password },
       null,
+      signal,
     )
       .catch((error: Error) => {
         // While other members set up the roles, etcd refuses requests in flight, although it takes no login yet.
@@ -347,7 +464,13 @@ export class EtcdGateway {
     return await send(token);
   }
 
-  #post<Result>(endpoint: string, path: string, body: object, token: string | null): Promise<Result> {
+  #post<Result>(
+    endpoint: string,
+    path: string,
+    body: object,
+    token: string | null,
+    signal?: AbortSignal,
+  ): Promise<Result> {
     if (this.#closed) return Promise.reject(new EtcdError('unreachable', 'the store is closed'));
     return new Promise((resolve, reject) => {
       const request = this.#createRequest(endpoint, path, token, true);
@@ -371,6 +494,9 @@ export class EtcdGateway {
         );
       };
       const timer = setTimeout(() => fail(new Error(`no answer within ${timeoutMs} ms`)), timeoutMs);
+      const onAbort = (): void => fail(signal!.reason as Error);
+      signal?.addEventListener('abort', onAbort);
+      request.on('close', () => signal?.removeEventListener('abort', onAbort));
       request.on('error', fail);
       request.on('response', response => {
         readAll(response)
@@ -399,6 +525,11 @@ export class EtcdGateway {
     const options = { method, headers, ...(pooled ? { agent: this.#httpAgent } : { agent: false as const }) };
     return secure ? httpsRequest(url, { ...options, ...tlsOptions(this.#tls) }) : httpRequest(url, options);
   }
+}
+
+/** A node's own explanation says more than a failed connection to another node. */
+function chooseExplanation(earlier: EtcdError, later: EtcdError): EtcdError {
+  return later.status !== null || earlier.status === null ? later : earlier;
 }
 
 /**

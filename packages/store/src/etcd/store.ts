@@ -100,7 +100,7 @@ export class EtcdStore implements Store {
 
   private constructor(options: EtcdStoreOptions) {
     this.#options = { ...options };
-    this.#gateway = new EtcdGateway(this.#options);
+    this.#gateway = new EtcdGateway(this.#options, toBase64(this.#stateKey));
     this.#keyCache = new EtcdKeyCache(options.prefix);
     this.#lease = new EtcdLease(this.#gateway);
   }
@@ -350,7 +350,9 @@ export class EtcdStore implements Store {
   /** Waits until the watch has reached the revision. On timeout, replaces the watch and throws `EtcdError`. */
   async #waitForWatch(revision: number): Promise<void> {
     const timeoutMs = this.#options.attemptTimeoutMs * WATCH_LAG_TIMEOUT_FACTOR;
-    if (await this.#revisionTracker.waitFor(revision, timeoutMs)) return;
+    const isDelivered = this.#revisionTracker.waitFor(revision, timeoutMs);
+    // The watch may be on another node than the one that has taken the write.
+    if (await (this.#stream ? this.#gateway.probeUntil(isDelivered, this.#stream.endpoint) : isDelivered)) return;
     this.#stream?.close(new WatchLagError(`the watch did not show revision ${revision} within ${timeoutMs} ms`));
     throw new EtcdError('unreachable', 'the watch of the store lags behind');
   }
