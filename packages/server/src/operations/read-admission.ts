@@ -1,7 +1,7 @@
 // Keeps reads away from the local replica while its cache is cold, and before it stops. The member's `withoutReads` in
 // the cluster state tells the routers. When it is cleared, their slow start raises the replica's share gradually.
 
-import { formatBytes, type MemberId, type MemberSpec } from '@understudy/core/cluster';
+import { formatBytes, isStopping, type MemberId, type MemberSpec } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
 import { AGENT_DATABASE, withConnection } from '@understudy/postgres/client';
 import { warmCache } from '@understudy/postgres/instance';
@@ -19,6 +19,7 @@ const isRunningReplica = ({ role, state }: MemberStatus): boolean => role === 'r
 export class ReadAdmission {
   readonly #context: OperationContext;
   readonly #urls: ConnectionUrls;
+  #isStopping = false;
 
   constructor(context: OperationContext, urls: ConnectionUrls) {
     this.#context = context;
@@ -27,7 +28,8 @@ export class ReadAdmission {
 
   /** Waits for the member's server, warms its cache with up to `maxBytes`, and admits reads even if warming fails. */
   async warmAndAdmit(id: MemberId, maxBytes: number, signal: AbortSignal, log: (text: string) => void): Promise<void> {
-    const isPending = (): boolean => !signal.aborted && this.#context.state.members[id]?.withoutReads === 'warming';
+    const isPending = (): boolean =>
+      !signal.aborted && !this.#isStopping && this.#context.state.members[id]?.withoutReads === 'warming';
     while (isPending() && this.#find(id)?.state !== 'running') await sleep(POLL_MS, signal);
     const [member, primary] = [this.#find(id), this.#urls.primaryEndpoint()];
     if (isPending() && member?.role === 'replica' && primary !== null) {
@@ -58,7 +60,13 @@ export class ReadAdmission {
   }
 
   markStopping(id: MemberId): Promise<void> {
+    this.#isStopping = true;
     return this.#set(id, 'stopping');
+  }
+
+  /** Removes the mark of an earlier stop, which returns if the store is recovered from a copy. Never rejects. */
+  async removeOutdatedMark(id: MemberId): Promise<void> {
+    if (isStopping(this.#context.state.members[id])) await this.#set(id, undefined).catch(() => undefined);
   }
 
   #find(id: MemberId): MemberStatus | undefined {
@@ -67,10 +75,12 @@ export class ReadAdmission {
 
   #set(id: MemberId, withoutReads: MemberSpec['withoutReads']): Promise<void> {
     return this.#context.updateState(
-      state =>
-        state.members[id] && state.members[id].withoutReads !== withoutReads
-          ? { ...state, members: { ...state.members, [id]: { ...state.members[id], withoutReads } } }
-          : state,
+      state => {
+        const spec = state.members[id];
+        const isOverruled = this.#isStopping && withoutReads !== 'stopping';
+        if (!spec || spec.withoutReads === withoutReads || isOverruled) return state;
+        return { ...state, members: { ...state.members, [id]: { ...spec, withoutReads } } };
+      },
       `${id} ${withoutReads === undefined ? 'takes reads' : `is ${withoutReads}`}.`,
     );
   }

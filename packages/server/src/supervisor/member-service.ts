@@ -168,6 +168,7 @@ export async function superviseMember(
   // Comparing with what etcd holds also repairs a failed write and an expired lease.
   const settingsTimer = setInterval(() => {
     void supervisor.storeAgreedPolicy();
+    void supervisor.operator.reads.removeOutdatedMark(name);
     const report = supervisor.settingsReport;
     if (!isDeepStrictEqual(report, remoteSettings.get(name)))
       store.publishTopicMessage(SETTINGS_TOPIC, name, report).catch(() => undefined);
