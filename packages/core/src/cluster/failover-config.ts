@@ -10,6 +10,8 @@ export interface FailoverConfig extends Omit<Settings['failover'], 'profile'> {
   readonly streamVetoMs: number;
   /** The acknowledgement of a replica that has been away for longer than this no longer counts. */
   readonly replicaTimeoutMs: number;
+  /** A router trusts its copy of the cluster state for this long after a confirmation; see view-expiry.ts. */
+  readonly viewLifetimeMs: number;
 }
 
 /** Adds the timings that follow from the lease. docs/failover.md states them for users. */
@@ -22,6 +24,8 @@ export function toFailoverConfig(settings: Settings['failover']): FailoverConfig
     // An idle primary sends one keepalive a second.
     streamVetoMs: Math.max(1500, Math.round(leaseMs / 2)),
     replicaTimeoutMs: Math.max(5000, Math.round(leaseMs * 1.25)),
+    // The failover of a lost primary waits this out, which should cost less than a second in both profiles.
+    viewLifetimeMs: Math.max(850, Math.round(leaseMs / 10)),
   };
 }
 

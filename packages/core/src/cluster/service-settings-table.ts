@@ -47,9 +47,10 @@ export const SERVICE_SETTINGS_TABLE = {
   },
   viewTtlMs: {
     type: { min: 100, max: 3_600_000 },
-    default: 2000,
+    default: null,
     scope: 'routerStart',
-    description: 'A proxy serves no `strong` reads if its view of the cluster was last confirmed this long ago.',
+    description:
+      'A proxy stops using the primary if its view of the cluster was last confirmed this long ago. The default, which is also the most, is a tenth of failover.leaseMs, but at least 850.',
   },
   'application.user': {
     type: 'sqlName',

@@ -87,8 +87,8 @@ export function computeFreshnessRequirement(
   applyProbeResults(session, view, nowMs);
   const routerConsistency = view.consistencyState;
   // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
-  // primary is therefore not a valid floor.
-  if (level.kind === 'strong' && view.topology.isStale)
+  // primary is therefore not a valid floor, and only a quorum read gives one.
+  if (level.kind === 'strong' && view.topology.isStale && view.outage?.quorum !== 'reached')
     return { kind: 'pending', probeId: nextProbeId(routerConsistency.probes) };
   // A `strong` read must see the commits that other sessions made before the read began. `view.barrier` names the probe
   // that covers those commits, so later commits do not prolong the wait. Without a barrier, the read must see every

@@ -90,7 +90,7 @@ export interface Topology {
   readonly replicas: readonly RoutableServer[];
   /**
    * Set if the router has not been able to verify the topology for too long. Another primary may be accepting writes,
-   * so `strong` reads are not served.
+   * so `strong` reads need a quorum read.
    */
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */

@@ -20,6 +20,11 @@
 //   reader=cached-rule    the rule was read before the read began
 //   reader=members-first  the members are asked before the rule is read
 //   reader=one-replica    one answer is enough
+//
+// views=1 adds a router that may lose the store, and reads from the primary of its view until that view expires
+// (src/failover/election/view-expiry.ts). With terms=2, each of these shortcuts leads to a stale read:
+//   views=no-wait        an election does not wait for views to expire
+//   views=from-proposal  the wait begins with the proposal, and not with the votes
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
 const on = (name, byDefault) => (opt[name] ?? byDefault) === '1';
@@ -35,7 +40,8 @@ const RESTORE = on('restore', '0'),
 const MAX_TERM = +(opt.terms ?? 3),
   MAX_WRITES = +(opt.entries ?? 2),
   LIMIT = +(opt.limit ?? 9e6);
-const READER = opt.reader;
+const READER = opt.reader,
+  VIEWS = opt.views;
 const MEMBERS = [0, 1, 2];
 
 // Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that
@@ -72,6 +78,7 @@ const start = {
   restored: 0, // The term that a restore began.
   staged: -1, // The member that has yet to swap in the restored data.
   read: null, // The quorum read in progress; see `readerSteps`.
+  view: null, // The view of a router, until it expires; see `viewSteps`.
 };
 const change = (s, f) => {
   const n = {
@@ -199,6 +206,7 @@ function* steps(s) {
       `propose term ${s.proposal + 1}`,
       change(s, n => {
         n.proposal++;
+        n.view &&= { ...s.view, voters: 0, isAfterProposal: false };
       }),
     ];
   if (s.proposal > rule.term) {
@@ -206,6 +214,7 @@ function* steps(s) {
     const promised = MEMBERS.reduce((set, i) => (mayVote(i) ? set | bit(i) : set), 0);
     for (let voters = promised; voters; voters = (voters - 1) & promised) {
       if (!LOSSY && !hasElectionQuorum(rule, voters)) continue;
+      if (mustWaitForView(s, voters)) continue;
       const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) =>
         better(s.wal[i], s.wal[best]) ? i : best,
       );
@@ -237,6 +246,31 @@ function* steps(s) {
     ];
   if (leads) yield* cohortSteps(s);
   if (READER) yield* readerSteps(s);
+  if (VIEWS) yield* viewSteps(s);
+}
+
+// A view names a `primary` and its `term`. The store confirms it outside an election, and so does a commit that the
+// primary's standbys acknowledge. The view records which `voters` had promised the proposed term by then.
+function* viewSteps(s) {
+  const { rule, view } = s;
+  const voters = MEMBERS.reduce((set, i) => (s.promised[i] === s.proposal ? set | bit(i) : set), 0);
+  const confirm = ({ primary, term }) =>
+    change(s, n => {
+      n.view = { primary, term, voters, isAfterProposal: true };
+    });
+  if (rule.established && s.proposal === rule.term) yield ['the store confirms the view', confirm(rule)];
+  if (!view) return;
+  const sync = s.primaryOf[view.primary] === view.term && s.sync[view.primary];
+  if (sync?.acks && MEMBERS.filter(i => sync.cohort & bit(i) && s.follows[i] === view.term).length >= sync.acks)
+    yield ['a commit confirms the view', confirm(view)];
+  yield ['the view expires', { ...s, view: null }];
+}
+
+// The model has no clock. An election that waits for a view's lifetime can end only after each view that was confirmed
+// before the wait began has expired.
+function mustWaitForView({ rule, view, primaryOf }, voters) {
+  if (!view || VIEWS === 'no-wait' || !rule.established || primaryOf[rule.primary] !== rule.term) return false;
+  return VIEWS === 'from-proposal' ? !view.isAfterProposal : (voters & ~view.voters) !== 0;
 }
 
 // A read has the writes that it `needs`, its copy of the `rule`, the members that it has `asked`, and its `floor`: the
@@ -388,6 +422,9 @@ const violation = s => {
     return `primary ${primary} of term ${term} has the data from before the restore`;
   const missed = s.read && hasFloor(s.read) && findMissedWrite(s);
   if (missed) return `a read misses the acknowledged write ${missed}`;
+  const answers = s.view && s.primaryOf[s.view.primary] === s.view.term;
+  const unseen = answers && [...s.acknowledged].find(w => !s.wal[s.view.primary].includes(w));
+  if (unseen) return `a read from the replaced primary misses the acknowledged write ${unseen}`;
   const lost = !LOSSY && s.primaryOf[primary] === term && [...s.acknowledged].find(w => !s.wal[primary].includes(w));
   return lost ? `primary ${primary} of term ${term} lacks the acknowledged write ${lost}` : null;
 };
@@ -404,6 +441,7 @@ const key = s =>
     s.proposal + s.acknowledged + s.writes,
     `${s.restored}${s.staged}`,
     s.read ? [s.read.rule && s.read.rule.term + short(s.read.rule), s.read.needs, s.read.asked, s.read.floor] : '',
+    s.view ? Object.values(s.view) : '',
   ].join('|');
 
 const from = new Map([[key(start), null]]);

@@ -39,4 +39,20 @@ describe('the exhaustive model of the protocol', () => {
       /^VIOLATION: a read misses/,
     );
   });
+
+  it.each(byTier({ quick: ['terms=2'], full: ['terms=3'] }))(
+    'finds no read from a replaced primary in any state with %s',
+    terms => {
+      const options = [terms, 'entries=1', 'views=1', 'trace=0'];
+      expect(execFileSync(process.execPath, [MODEL, ...options], { encoding: 'utf8' })).toMatch(/^complete: /);
+    },
+    300_000,
+  );
+
+  it.each(['no-wait', 'from-proposal'])('finds a read from a replaced primary with the shortcut %s', name => {
+    const options = ['terms=2', 'entries=1', `views=${name}`];
+    expect(spawnSync(process.execPath, [MODEL, ...options], { encoding: 'utf8' }).stdout).toMatch(
+      /^VIOLATION: a read from the replaced primary/,
+    );
+  });
 });

@@ -281,14 +281,14 @@ export class FreshnessTracker {
   }
 
   /**
-   * True if neither the primary nor a quorum can be expected to give a floor. That includes a stale topology, a standby
-   * cluster, and a tracker that has stopped.
+   * True if neither the primary nor a quorum can be expected to give a floor. That includes a standby cluster, and a
+   * tracker that has stopped.
    */
   get lacksFloor(): boolean {
     const { view, isStopped } = this.#positions;
     const { topology, outage } = view;
-    if (isStopped || topology.isStale || getStandbyClusterSource(topology) !== null) return true;
-    return outage?.quorum === 'missing' && (topology.primary.kind === 'absent' || outage.isLong);
+    if (isStopped || getStandbyClusterSource(topology) !== null) return true;
+    return outage?.quorum === 'missing' && (topology.primary.kind === 'absent' || topology.isStale || outage.isLong);
   }
 
   /** True if the barrier's floor is known, and the replica has been seen to reach it. */

@@ -66,8 +66,6 @@ const MIN_WAITER_CAPACITY = 100_000;
 /** A quorum read yields no snapshot. No replica's xmin reaches this value, so only a position proves it fresh. */
 const UNKNOWN_XMAX = 2n ** 64n;
 
-const STORE_LOST = Promise.resolve({ obstacle: 'the store does not answer' });
-
 /** What a {@link PositionTracker} needs beside its own connections. */
 export interface PositionSources {
   readonly sharedProbes: SharedProbes | null;
@@ -133,11 +131,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     { sharedProbes, commitCounter, readQuorum }: PositionSources,
   ) {
     this.sharedProbes = sharedProbes;
-    this.outages = new OutageTracker(
-      this,
-      () => (this.view.topology.isStale ? STORE_LOST : readQuorum()),
-      commitCounter,
-    );
+    this.outages = new OutageTracker(this, readQuorum, commitCounter);
     this.#options = options;
     this.#policy = toReadPolicy(options);
     this.waiters = new ReadWaiters(Math.max(options.maxClients, MIN_WAITER_CAPACITY));
@@ -401,6 +395,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   }
 
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
+    // The server may have been replaced. A quorum read can still answer the probe, because it asks the store.
+    if (this.view.topology.isStale) return;
     const { lastAnsweredId } = this.probes;
     recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
     this.#publishProbeResult(lastAnsweredId, probeId, positions);

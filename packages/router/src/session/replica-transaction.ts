@@ -149,12 +149,20 @@ export class ReplicaTransactionDispatcher {
   dispatchContinuation(request: ClientRequest): DispatchResult {
     const { context, inFlight } = this.#components;
     const entry = inFlight.last;
+    const { topologyTracker } = context;
+    if (entry?.connection.role === 'primary' && topologyTracker.topology.isStale) {
+      // The server may have been replaced, and the request cannot leave it.
+      const remainingMs = inFlight.beginOrContinueHold(request, context) - performance.now();
+      if (remainingMs > 0) return this.#waiter.blockOn(topologyTracker.waitForNextTopology(remainingMs).finished);
+      entry.connection.destroy(new Error(topologyTracker.noPrimaryReason));
+      return 'blocked';
+    }
     if (
       entry?.request !== request ||
       entry.connection.role !== 'replica' ||
       entry.failed ||
       // A replica that was promoted has every commit.
-      isPrimary(context.topologyTracker.topology, entry.connection.member) ||
+      isPrimary(topologyTracker.topology, entry.connection.member) ||
       !request.messages
         .slice(request.progress.sentMessageCount)
         .some(({ type }) => type === FrontendMessageType.bind) ||

@@ -12,6 +12,11 @@ export interface TopologySource {
   /** Calls the listener after each change, until the returned function is called. */
   subscribe(listener: (topology: Topology) => void): () => void;
   /**
+   * Publishes a stale topology if the current one has just expired. A timer alone would let a process that was paused
+   * serve the requests in its sockets first.
+   */
+  checkExpiry?(): void;
+  /**
    * Used only in a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL
    * position of the upstream cluster, and with the time at which the upstream cluster was at that position (on this
    * process's clock).

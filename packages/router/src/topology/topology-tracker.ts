@@ -18,6 +18,8 @@ export class TopologyTracker {
   readonly #onChange: (topology: Topology) => void;
   /** The first unused transaction ID at each recent promotion or restart. Needed to resolve in-doubt commits. */
   readonly xidBoundaries: XidBoundaryHistory = new XidBoundaryHistory();
+  /** See `TopologySource.checkExpiry`. Call this before a client's input is processed. */
+  readonly checkExpiry: () => void;
   topology: Topology;
   #heldSinceMs: number | null = null;
   /**
@@ -35,6 +37,7 @@ export class TopologyTracker {
     this.#options = options;
     this.#onChange = onChange;
     this.#onEvent = onEvent;
+    this.checkExpiry = source.checkExpiry?.bind(source) ?? (() => undefined);
     this.topology = source.current();
     this.xidBoundaries.record(this.topology);
     this.#emitIfPrimaryChanged(this.topology);
@@ -56,7 +59,9 @@ export class TopologyTracker {
       case 'absent':
         return primary.reason;
       case 'unconfirmed':
-        return `the primary ${primary.server.id} is waiting for a synchronous standby to catch up`;
+        return this.topology.isStale
+          ? `neither etcd nor a commit on ${primary.server.id} confirms that ${primary.server.id} is still the primary`
+          : `the primary ${primary.server.id} is waiting for a synchronous standby to catch up`;
       case 'draining':
         return `a switchover from ${primary.server.id} is under way`;
       case 'open':

@@ -33,7 +33,10 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
   const store = await openStore(config, context);
   if (store === null) return null;
   const { settings } = withClusterTimings(config, store.current.state);
-  const { viewTtlMs, advertiseHost } = settings;
+  const { advertiseHost } = settings;
+  const failover = toFailoverConfig(settings.failover);
+  // Elections wait only for views with the lifetime that follows from the lease.
+  const viewTtlMs = Math.min(settings.viewTtlMs ?? Number.POSITIVE_INFINITY, failover.viewLifetimeMs);
   store.useAttemptTimeout(getEtcdAttemptTimeoutMs(settings));
   const secrets = await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations);
   const software = { version, features: FEATURES };
@@ -108,7 +111,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     topology: {
       kind: 'store',
       store,
-      failover: toFailoverConfig(settings.failover),
+      failover,
       viewTtlMs,
       membersDirectory: null,
     },

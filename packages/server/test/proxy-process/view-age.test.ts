@@ -71,6 +71,15 @@ describe('the view of a router', () => {
     topology.stop();
   });
 
+  test('G4: is stale for the first request after a pause of the process, before any timer has run', () => {
+    const topology = routerWith(() => Promise.resolve(true));
+    const now = vi.spyOn(performance, 'now').mockReturnValue(performance.now() + TTL_MS + 1);
+    topology.checkExpiry();
+    now.mockRestore();
+    expect(topology.current().isStale).toBe(true);
+    topology.stop();
+  });
+
   test('stays valid without querying the primary while the store confirms it', async () => {
     const prove = vi.fn(() => Promise.resolve(false));
     const topology = routerWith(prove);

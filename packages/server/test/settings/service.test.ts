@@ -33,7 +33,7 @@ describe("a service's configuration file", () => {
       name: 'n1',
       secretsPath: join(directory, 'secrets.json'),
       machineTls: null,
-      settings: { viewTtlMs: 2000, priority: 100 },
+      settings: { viewTtlMs: null, priority: 100 },
     });
     expect(settings.settings).toMatchObject({
       cluster: 'main',

@@ -69,6 +69,7 @@ import { chooseBlockingSyncQuorum } from '../replication/cohort.ts';
 import { describeProtectionGap, describeUnobservedPeriod } from '../replication/protection.ts';
 import { isFarBehindInReplay } from '../replication/replay-conflict.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
+import { mayOldPrimaryServeReads } from './view-expiry.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
 /**
@@ -131,6 +132,7 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   const outcome = chooseWinner(view, rule, withoutStoppingCandidates(view, votes), nowMs);
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
+    if (mayOldPrimaryServeReads(view, rule, votes, nowMs)) return [];
     if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
     return [createWinnerDecision(view, rule, outcome, votes)];
   }

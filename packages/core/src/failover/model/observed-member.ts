@@ -1,6 +1,7 @@
 // Updates an agent's record of a member when a report from that member arrives.
 
 import type { MemberReport } from '../../cluster/index.ts';
+import { getVoteFromReport } from '../election/votes.ts';
 import type { ObservedMember } from './view.ts';
 
 /** The timing of the receiving agent's connection to the store. */
@@ -36,5 +37,21 @@ export function updateObservedMember(
     lastSeenAtMs,
     lastTwoWayContactAtMs:
       hasTwoWayContact || !previous ? lastSeenAtMs : (previous.lastTwoWayContactAtMs ?? previous.lastSeenAtMs),
+    vote: updateVote(previous, report, arrivedAtMs),
   };
+}
+
+/** The same for the agent's own report, which does not pass through the store. */
+export function updateLocalMember(
+  previous: ObservedMember | undefined,
+  report: MemberReport,
+  nowMs: number,
+): ObservedMember {
+  return { report, lastSeenAtMs: nowMs, vote: updateVote(previous, report, nowMs) };
+}
+
+function updateVote(previous: ObservedMember | undefined, report: MemberReport, nowMs: number): ObservedMember['vote'] {
+  const term = report.promisedTerm;
+  const isNewVote = previous?.vote?.term !== term && getVoteFromReport(report, term) !== null;
+  return isNewVote ? { term, sinceMs: nowMs } : previous?.vote;
 }

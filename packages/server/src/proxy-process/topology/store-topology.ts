@@ -67,8 +67,8 @@ export interface StoreTopologyOptions {
  * The primary is asked directly once the view has gone unconfirmed for `ttlMs / PRIMARY_CHECK_TTL_DIVISOR`. The view's
  * age is checked every `ttlMs / AGE_CHECKS_PER_TTL`.
  */
-const PRIMARY_CHECK_TTL_DIVISOR = 3;
-const AGE_CHECKS_PER_TTL = 10;
+const PRIMARY_CHECK_TTL_DIVISOR = 2;
+const AGE_CHECKS_PER_TTL = 8;
 
 /** Derives the topology from the store. All times are on this process's clock. */
 export class StoreTopologySource implements ProxyTopologySource {
@@ -182,6 +182,10 @@ export class StoreTopologySource implements ProxyTopologySource {
     if (this.#topology.isStale) this.#update();
   }
 
+  checkExpiry(): void {
+    if (this.#isStale && !this.#topology.isStale) this.#update();
+  }
+
   stop(): void {
     if (this.#ageTimer) clearInterval(this.#ageTimer);
     this.#unwatch();
@@ -208,11 +212,11 @@ export class StoreTopologySource implements ProxyTopologySource {
     const { rule, members = {} } = this.#versionedState?.state ?? {};
     const { primary } = this.#topology;
     if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / PRIMARY_CHECK_TTL_DIVISOR) {
-      void isStillPrimary(primary.server, rule.term, ttlMs / 2, Object.keys(members).length === 1).then(isConfirmed => {
+      void isStillPrimary(primary.server, rule.term, ttlMs, Object.keys(members).length === 1).then(isConfirmed => {
         if (isConfirmed && this.#versionedState?.state.rule?.term === rule.term) this.confirmUpToDate(startedAtMs);
       });
     }
-    if (this.#isStale && !this.#topology.isStale) this.#update();
+    this.checkExpiry();
   }
 
   /**
