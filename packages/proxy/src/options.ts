@@ -46,9 +46,7 @@ export interface ProxyOptions extends RouterOptions {
    * `LoginThrottle`.
    */
   readonly failureDelayMs: number;
-  /** The maximum age of a cached verifier that may still be used while no server is reachable. */
-  readonly secretTtlMs: number;
-  /** Maximum number of cached verifiers. */
+  /** The number of logins whose last lookup is remembered; see `SeenRoles`. */
   readonly maxSecrets: number;
 }
 
@@ -63,7 +61,6 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   discoveredPeers: [],
   mockSaltSecret: randomBytes(32).toString('hex'),
   failureDelayMs: 250,
-  secretTtlMs: 60_000,
   maxSecrets: 10_000,
 };
 

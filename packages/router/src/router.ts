@@ -272,13 +272,13 @@ export class Router {
 
   #onOutageChange(): void {
     const { topologyTracker, positions } = this.context;
-    if (positions.view.outage === null) topologyTracker.endHold();
+    if (positions.view.outage.primaryAnswers) topologyTracker.endHold();
     topologyTracker.wakeHeldRequests();
     this.#moveReadsOffPrimary();
   }
 
   #moveReadsOffPrimary(): void {
-    if (this.context.positions.view.outage?.avoidsPrimary) for (const session of this.#sessions) session.leavePrimary();
+    if (this.context.positions.view.outage.avoidsPrimary) for (const session of this.#sessions) session.leavePrimary();
   }
 
   #applyTopology(): void {

@@ -14,7 +14,7 @@ import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
-import { computeFreshnessRequirement, type FreshnessRequirement, leaveLastReplica } from './freshness-requirement.ts';
+import { computeFreshnessRequirement, type FreshnessRequirement, hasUnprobedRead, leaveLastReplica } from './freshness-requirement.ts';
 import {
   areAllReplicasLate,
   findUsableReplica,
@@ -113,15 +113,16 @@ export function chooseServer(
         ? routeToPrimary(view, 'primary-takes-reads')
         : { kind: 'replica', replica, reason: 'fresh-replica' };
   }
-  if (view.outage?.quorum === 'reached') return waitForQuorumOrReplica(view, request, freshness, nowMs);
-  return (
-    (view.outage?.isLong && view.outage.quorum === 'missing'
-      ? routeUnprovenRead(view, request, session, nowMs, random)
-      : null) ??
-    (freshness.kind === 'pending'
-      ? routeReadAwaitingProbe(view, request, freshness.probeId, nowMs)
-      : routeWithoutFreshReplica(view, request, freshness.floor, nowMs))
-  );
+  const { floorSource, lowersDemands } = view.outage;
+  const needsPrimary = floorSource === 'quorum' && freshness.kind === 'pending' && hasUnprobedRead(view, session);
+  if (floorSource === 'quorum' && !needsPrimary) return waitForQuorumOrReplica(view, request, freshness, nowMs);
+  const mayBeUnproven = lowersDemands && (floorSource === 'none' || needsPrimary);
+  const unproven = mayBeUnproven ? routeUnprovenRead(view, request, session, nowMs, random) : null;
+  if (unproven !== null) return unproven;
+  if (needsPrimary) return { kind: 'hold', reason: 'floor-unknown' };
+  return freshness.kind === 'pending'
+    ? routeReadAwaitingProbe(view, request, freshness.probeId, nowMs)
+    : routeWithoutFreshReplica(view, request, freshness.floor, nowMs);
 }
 
 /** Routes a read that no replica can serve yet, while floors come from quorum reads. */

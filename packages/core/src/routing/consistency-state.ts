@@ -7,7 +7,7 @@
 // This position becomes a floor: the minimum WAL position that a replica must have replayed to serve a later read.
 
 import type { MemberId } from '../cluster/member.ts';
-import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
+import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import {
   createProbeCounters,
   isProbeAnswered,
@@ -32,7 +32,21 @@ export interface RouterConsistencyState {
    * needed.
    */
   probeId: number;
+  /** The same for everything that sessions have read on the primary. */
+  readProbeId: number;
+  /** The latest answer of the primary itself whose floor a replica has been seen to reach. */
+  replayedAnswer: PrimaryAnswer;
+  /** The primary's later answers, oldest first. */
+  readonly pendingAnswers: PrimaryAnswer[];
 }
+
+/** Unlike the floor of a quorum read, this one also covers the commits that waited for no standby. */
+export interface PrimaryAnswer {
+  readonly probeId: number;
+  readonly floor: LsnFloor;
+}
+
+const MAX_PENDING_ANSWERS = 256;
 
 /** Tracks what one session has written and read. The functions in this file mutate this state in place. */
 export interface SessionConsistencyState {
@@ -43,6 +57,13 @@ export interface SessionConsistencyState {
    * `floor` is already at or past all of that.
    */
   primaryProbeId: number;
+  /** The part of `floor` that covers what the session has read. A quorum read cannot replace this part. */
+  readFloor: LsnFloor;
+  /**
+   * ID of the first probe after the session's last read on the primary, or 0 once `readFloor` covers that read. The read
+   * may have shown another client's commit that waited for no standby, so only the primary can answer this probe.
+   */
+  readProbeId: number;
   /**
    * The replica that served the session's last read. Reset to null once a probe has returned that replica's position.
    */
@@ -56,12 +77,19 @@ export interface SessionConsistencyState {
  * wait because they also have to see the commits that the router acknowledged before it restarted.
  */
 export function createRouterConsistencyState(): RouterConsistencyState {
-  return { probes: createProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
+  return {
+    probes: createProbeCounters(),
+    floor: NO_LSN_FLOOR,
+    probeId: 1,
+    readProbeId: 0,
+    replayedAnswer: { probeId: 0, floor: NO_LSN_FLOOR },
+    pendingAnswers: [],
+  };
 }
 
 /** Creates the state of a session that has not read or written anything. */
 export function createSessionConsistencyState(): SessionConsistencyState {
-  return { floor: NO_LSN_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
+  return { floor: NO_LSN_FLOOR, primaryProbeId: 0, readFloor: NO_LSN_FLOOR, readProbeId: 0, replicaId: null, replicaProbeId: 0 };
 }
 
 /**
@@ -79,7 +107,18 @@ export function recordCommit(router: RouterConsistencyState, session: SessionCon
  * unaffected. Call it after the response has arrived.
  */
 export function recordPrimaryRead(router: RouterConsistencyState, session: SessionConsistencyState): void {
-  session.primaryProbeId = nextProbeId(router.probes);
+  router.readProbeId = session.readProbeId = session.primaryProbeId = nextProbeId(router.probes);
+}
+
+/** Records that standbys have acknowledged a commit of the session. They then have all that it has read before, too. */
+export function recordReplicatedCommit(session: SessionConsistencyState): void {
+  session.readProbeId = 0;
+}
+
+/** Raises the session's floor to a position that covers something that it has read. */
+export function raiseReadFloor(session: SessionConsistencyState, floor: LsnFloor, topology: Topology): void {
+  session.floor = mergeLsnFloors(session.floor, floor, topology);
+  session.readFloor = mergeLsnFloors(session.readFloor, floor, topology);
 }
 
 /**
@@ -89,11 +128,6 @@ export function recordPrimaryRead(router: RouterConsistencyState, session: Sessi
 export function recordReplicaRead(replica: ReplicaState, session: SessionConsistencyState): void {
   session.replicaId = replica.server.id;
   session.replicaProbeId = nextProbeId(replica.probes);
-}
-
-/** Raises the session's floor to the floor of a consistency token. The session's floor is never lowered. */
-export function applyConsistencyToken(session: SessionConsistencyState, floor: LsnFloor, topology: Topology): void {
-  session.floor = mergeLsnFloors(session.floor, floor, topology);
 }
 
 /** True if the router has acknowledged a commit that no answered probe covers yet. */
@@ -126,6 +160,19 @@ export function recordPrimaryPosition(
   const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
   recordProbeAnswered(router.probes, probeId);
   if (floor !== router.floor) router.floor = mergeLsnFloors(router.floor, floor, topology);
+  const answers = router.pendingAnswers;
+  // A later answer stands in for an earlier one.
+  if (answers.length === MAX_PENDING_ANSWERS || answers.at(-1)?.floor === commitBound) answers.pop();
+  answers.push({ probeId, floor: commitBound });
+}
+
+export const getLastPrimaryAnswer = (router: RouterConsistencyState): PrimaryAnswer =>
+  router.pendingAnswers.at(-1) ?? router.replayedAnswer;
+
+/** Records that a replica has replayed the WAL up to `position`. */
+export function recordReplayedPosition(router: RouterConsistencyState, position: LsnFloor, topology: Topology): void {
+  const index = router.pendingAnswers.findLastIndex(({ floor }) => hasReachedLsnFloor(position, floor, topology));
+  if (index >= 0) router.replayedAnswer = router.pendingAnswers.splice(0, index + 1).at(-1)!;
 }
 
 /**

@@ -4,7 +4,7 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
-import { recordCommit, type SessionConsistencyState } from './consistency-state.ts';
+import { getLastPrimaryAnswer, raiseReadFloor, recordCommit, recordPrimaryRead, type SessionConsistencyState } from './consistency-state.ts';
 import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { isProbeAnswered, nextProbeId } from './probes.ts';
 import type { RouterView } from './router-view.ts';
@@ -14,22 +14,34 @@ import { getStandbyClusterSource } from './topology.ts';
 export function applyProbeResults(session: SessionConsistencyState, view: RouterView, nowMs: number): void {
   const { consistencyState, topology } = view;
   if (session.replicaId !== null) applyReplicaProbeResult(session, view, nowMs);
-  if (session.primaryProbeId > 0 && isProbeAnswered(consistencyState.probes, session.primaryProbeId)) {
-    session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
-    session.primaryProbeId = 0;
+  const { probes, replayedAnswer } = consistencyState;
+  if (session.readProbeId > 0 && session.readProbeId <= replayedAnswer.probeId) {
+    raiseReadFloor(session, replayedAnswer.floor, topology);
+    session.readProbeId = 0;
   }
-  if (view.outage?.quorum === 'reached') replaceUnreachableFloor(session, view);
+  if (session.primaryProbeId > 0 && isProbeAnswered(probes, session.primaryProbeId)) {
+    session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
+    if (session.readProbeId > 0)
+      session.floor = mergeLsnFloors(session.floor, getLastPrimaryAnswer(consistencyState).floor, topology);
+    session.primaryProbeId = hasUnprobedRead(view, session) ? nextProbeId(probes) : 0;
+  }
+  if (view.outage.floorSource === 'quorum' && session.readProbeId === 0) replaceUnreachableFloor(session, view);
 }
+
+/** Returns true if the primary has answered no probe since the session has last read there. */
+export const hasUnprobedRead = ({ consistencyState }: RouterView, session: SessionConsistencyState): boolean =>
+  session.readProbeId > getLastPrimaryAnswer(consistencyState).probeId;
 
 /**
  * A floor from the primary may include WAL that no replica has received. The next quorum read takes its place, because
- * it covers every acknowledged commit. The replicas' positions cover what the session has read there.
+ * it covers every commit that waited for a standby.
  */
 function replaceUnreachableFloor(session: SessionConsistencyState, view: RouterView): void {
   const { consistencyState, topology } = view;
   let reachable = consistencyState.floor;
   for (const { position } of view.candidates)
     if (position.timeline === reachable.timeline && position.lsn > reachable.lsn) reachable = position;
+  reachable = mergeLsnFloors(reachable, session.readFloor, topology);
   if (hasReachedLsnFloor(reachable, session.floor, topology)) return;
   session.floor = reachable;
   session.primaryProbeId = nextProbeId(consistencyState.probes);
@@ -38,7 +50,7 @@ function replaceUnreachableFloor(session: SessionConsistencyState, view: RouterV
 function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterView, nowMs: number): void {
   const replica = view.candidatesById.get(session.replicaId!);
   if (replica && isProbeAnswered(replica.probes, session.replicaProbeId)) {
-    session.floor = mergeLsnFloors(session.floor, replica.position, view.topology);
+    raiseReadFloor(session, replica.position, view.topology);
     session.replicaId = null;
   } else if (!replica || nowMs - replica.observedAtMs > view.policy.balance.maxSilenceMs)
     leaveLastReplica(session, view);
@@ -50,6 +62,7 @@ function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterV
  */
 export function leaveLastReplica(session: SessionConsistencyState, view: RouterView): void {
   recordCommit(view.consistencyState, session);
+  recordPrimaryRead(view.consistencyState, session);
   session.replicaId = null;
 }
 
@@ -88,7 +101,7 @@ export function computeFreshnessRequirement(
   const routerConsistency = view.consistencyState;
   // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
   // primary is therefore not a valid floor, and only a quorum read gives one.
-  if (level.kind === 'strong' && view.topology.isStale && view.outage?.quorum !== 'reached')
+  if (level.kind === 'strong' && view.topology.isStale && view.outage.floorSource !== 'quorum')
     return { kind: 'pending', probeId: nextProbeId(routerConsistency.probes) };
   // A `strong` read must see the commits that other sessions made before the read began. `view.barrier` names the probe
   // that covers those commits, so later commits do not prolong the wait. Without a barrier, the read must see every

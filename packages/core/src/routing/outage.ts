@@ -1,18 +1,60 @@
-// Describes a period in which the primary does not answer, as far as it matters for reads.
+// Decides what it means for requests that the primary does not answer. Only `decideOutageRule` interprets the state of
+// an outage; all other code reads its result from `RouterView.outage`.
 
 import type { LsnFloor } from './floors.ts';
+import { getStandbyClusterSource, type Topology } from './topology.ts';
 
 /** A failover takes less than this, and so does the pause of a primary that is only busy. */
 export const LONG_OUTAGE_MS = 1_000;
 
 /** There is no primary, or it does not answer the router's probes. A standby cluster has no outages. */
 export interface PrimaryOutage {
-  /** The outcome of the last quorum read. While it is `reached`, reads get their floors from the replicas. */
+  /** The outcome of the last quorum read. */
   readonly quorum: 'unknown' | 'reached' | 'missing';
-  /** True after `LONG_OUTAGE_MS`. From then on a read may accept a lower level, or the risk of error 40001. */
+  /** True after `LONG_OUTAGE_MS`. */
   readonly isLong: boolean;
-  /** Reads leave the primary once a replica has reached a quorum's floor, or a long outage has begun with a replica. */
+  /** True once a replica has reached a quorum's floor, or the outage has become long while there was a replica. */
+  readonly hasServingReplica: boolean;
+}
+
+/** What requests do at present. It is computed when the outage or the topology changes, and not for each request. */
+export interface OutageRule {
+  /** While this is false, no read uses the primary just to be quicker, and none is sent before its floor is known. */
+  readonly primaryAnswers: boolean;
+  /**
+   * Where a read gets its floor. With `quorum`, nothing falls back to the primary. With `either`, the first quorum read
+   * has not ended. With `none`, it has failed, so a read waits for the primary or for a later quorum.
+   */
+  readonly floorSource: 'primary' | 'either' | 'quorum' | 'none';
+  /** Work that a replica can do leaves the primary, and an error that any server would give comes from a replica. */
   readonly avoidsPrimary: boolean;
+  /** A read may use any replica, whatever its placement, and may accept a lower level if its own cannot be proved. */
+  readonly lowersDemands: boolean;
+  /** A read-only transaction with one snapshot runs on a replica, at the risk of error 40001. */
+  readonly runsSnapshotsOnReplica: boolean;
+  /** No floor can be expected soon, so lookups of roles and catalogs use the most advanced replica. */
+  readonly lacksFloor: boolean;
+  /** `status` shows the outage. A primary that is only busy often causes short ones. */
+  readonly isReported: boolean;
+}
+
+const FLOOR_SOURCES = { unknown: 'either', reached: 'quorum', missing: 'none' } as const;
+
+/** @param outage Null while the primary answers. */
+export function decideOutageRule(outage: PrimaryOutage | null, topology: Topology): OutageRule {
+  const { quorum = null, isLong = false, hasServingReplica = false } = outage ?? {};
+  const isAbsent = outage !== null && topology.primary.kind === 'absent';
+  return {
+    primaryAnswers: outage === null,
+    floorSource: quorum === null ? 'primary' : FLOOR_SOURCES[quorum],
+    avoidsPrimary: hasServingReplica,
+    lowersDemands: isLong,
+    runsSnapshotsOnReplica: isLong && isAbsent,
+    lacksFloor:
+      getStandbyClusterSource(topology) !== null ||
+      (quorum === 'missing' && (isLong || isAbsent || topology.isStale === true)),
+    isReported: isLong || isAbsent,
+  };
 }
 
 /** The result of a quorum read: a floor, or a clause that says why there is none. */

@@ -26,7 +26,7 @@ export function mayUsePrimary(view: RouterView, preference: ReadRoutingOptions['
   const { policy, topology, outage } = view;
   return (
     preference === 'auto' &&
-    !outage?.isLong &&
+    !outage.lowersDemands &&
     policy.readsOnPrimary !== 'never' &&
     policy.onStale !== 'error' &&
     topology.primary.kind === 'open'

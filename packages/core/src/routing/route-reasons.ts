@@ -67,6 +67,9 @@ const ROUTE_REASONS = {
     description: 'the replica on which it began is behind',
     advice: 'Find out why the replica lags, or raise routing.freshWaitMs.',
   },
+  'statement-refused': {
+    description: 'a replica found a fault in the statement, and the primary gives the error',
+  },
   'replica-refused': {
     description: 'a replica refused it',
     advice: "Look for the error in the replicas' logs.",
@@ -196,6 +199,7 @@ const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
   'floor-unknown',
   'replica-unreachable',
   'replica-lacks-role',
+  'statement-refused',
   'catalog-stale',
   'function-unknown',
   'relation-unknown',

@@ -5,7 +5,7 @@ import type { MemberId } from '../cluster/member.ts';
 import { isSameRoute } from './address.ts';
 import type { RouterConsistencyState } from './consistency-state.ts';
 import { currentTimeline } from './floors.ts';
-import type { PrimaryOutage } from './outage.ts';
+import { decideOutageRule, type OutageRule, type PrimaryOutage } from './outage.ts';
 import type { ReadBarrier } from './read-barrier.ts';
 import {
   createReplicaState,
@@ -56,8 +56,7 @@ export const DEFAULT_READ_POLICY: ReadPolicy = {
  */
 export interface RouterView {
   readonly topology: Topology;
-  /** Null while the primary answers. */
-  readonly outage: PrimaryOutage | null;
+  readonly outage: OutageRule;
   /**
    * The servers that can be picked for a read, those in the router's zone first. Includes the primary if it shares the
    * reads.
@@ -98,8 +97,9 @@ export interface RouterViewInput extends Pick<RouterView, 'topology' | 'consiste
  * replicas.
  */
 export function buildRouterView(input: RouterViewInput): RouterView {
-  const { topology, outage = null, consistencyState, policy } = input;
-  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open' && !outage;
+  const { topology, consistencyState, policy } = input;
+  const outage = decideOutageRule(input.outage ?? null, topology);
+  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open' && outage.primaryAnswers;
   const primary = primarySharesReads ? input.primary : null;
   const allCandidates = primary ? [...input.replicas, primary] : input.replicas;
   const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;

@@ -40,8 +40,8 @@ export function chooseSpeculation(
 ): Speculation | null {
   const { topology, consistencyState } = view;
   const isStrong = level.kind === 'strong';
-  if ((!isStrong && level.kind !== 'session') || topology.primary.kind !== 'open' || topology.isStale) return null;
-  if (view.outage !== null) return null;
+  if ((!isStrong && level.kind !== 'session') || topology.primary.kind !== 'open') return null;
+  if (!view.outage.primaryAnswers) return null;
   applyProbeResults(session, view, nowMs);
   const requiredId = session.replicaId ?? onlyReplicaId;
   if (onlyReplicaId !== null && requiredId !== onlyReplicaId) return null;

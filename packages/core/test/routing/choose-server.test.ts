@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import {
-  applyConsistencyToken,
+  raiseReadFloor,
   chooseServer,
   createReadCandidateForPrimary,
   createRouterConsistencyState,
@@ -153,7 +153,7 @@ describe('a read', () => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n) });
     const session = createSessionConsistencyState();
     expect(route(view, { level: SESSION_CONSISTENCY }, session).kind).toBe('replica');
-    applyConsistencyToken(session, { timeline: 1, lsn: 55n }, view.topology);
+    raiseReadFloor(session, { timeline: 1, lsn: 55n }, view.topology);
     expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject({
       kind: 'wait-replay',
       floor: { lsn: 55n },
@@ -372,8 +372,8 @@ describe('a read whose replicas are 1,000 bytes behind', () => {
 
 describe('a read during an outage', () => {
   const replicas = () => [replicaAt('n2', 40n, NOW), replicaAt('n3', 50n, NOW)];
-  const quorum = { quorum: 'reached', isLong: false, avoidsPrimary: true } as const;
-  const noQuorum = { quorum: 'missing', isLong: true, avoidsPrimary: true } as const;
+  const quorum = { quorum: 'reached', isLong: false, hasServingReplica: true } as const;
+  const noQuorum = { quorum: 'missing', isLong: true, hasServingReplica: true } as const;
   const pending = () => Object.assign(at(0n), { probeId: 2 });
   const on = (id: string, reason: string) => ({ kind: 'replica', replica: { server: { id } }, reason });
   const stale = { withoutPrimary: 'stale' } as const;

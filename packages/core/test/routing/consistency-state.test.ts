@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import {
-  applyConsistencyToken,
+  raiseReadFloor,
   computeFreshnessRequirement,
   createRouterConsistencyState,
   createSessionConsistencyState,
@@ -146,8 +146,8 @@ describe('the freshness requirement of a read', () => {
   it('is raised by a token, never lowered', () => {
     const session = createSessionConsistencyState();
     const view = buildTestView([], { causality: routerAt(0n, PRIMARY_ONLY) });
-    applyConsistencyToken(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
-    applyConsistencyToken(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
+    raiseReadFloor(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
+    raiseReadFloor(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { lsn: 70n },

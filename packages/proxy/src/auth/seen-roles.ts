@@ -60,11 +60,6 @@ export class SeenRoles {
     return true;
   }
 
-  /** True if these are the latest facts that the proxy has seen. */
-  areLatest(facts: readonly RoleFact[]): boolean {
-    return facts.every(([subject, value]) => this.#sightings.get(subject)?.value === value);
-  }
-
   onPeerFact([subject, value]: RoleFact): void {
     const known = this.#sightings.get(subject);
     if (known?.value !== value) this.#sightings.set(subject, { value: known ? null : value, mark: this.#mark() });

@@ -94,12 +94,6 @@ interface RoleRecord {
   readonly login: LoginProfile;
 }
 
-interface CacheEntry<Value> {
-  readonly value: Value;
-  readonly facts: readonly RoleFact[];
-  readonly atMs: number;
-}
-
 /** A verifier that was derived from a password in the users file. It is null if the servers rejected the password. */
 interface DerivedVerifier {
   readonly password: string;
@@ -133,14 +127,12 @@ export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
   readonly secret: ScramSecret;
 }
 
-/** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
+/** Fetches role verifiers from the servers. It caches none, because it would not learn of a new password. */
 export class ScramVerifierStore {
   readonly #options: ProxyOptions;
   /** A proxy replaces its router, and with it this object, when the servers are replaced. */
   readonly #servers: () => LookupServers;
   readonly seenRoles: SeenRoles;
-  readonly #cache: LRUCache<string, CacheEntry<RoleRecord | null>>;
-  readonly #settingChecks: LRUCache<string, CacheEntry<string>>;
   /** The last lookup of each role and database, until it has ended. */
   readonly #lastLookups = new Map<string, { readonly result: Promise<RoleRecord | null>; hasBegun: boolean }>();
   /** By role. The users file limits the size. */
@@ -162,8 +154,6 @@ export class ScramVerifierStore {
     this.seenRoles = new SeenRoles(FACTS_PER_LOGIN * options.maxSecrets, () => servers().mark(), announce);
     this.#onWarning = onWarning;
     this.#options = options;
-    this.#cache = new LRUCache<string, CacheEntry<RoleRecord | null>>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
-    this.#settingChecks = new LRUCache<string, CacheEntry<string>>({ max: options.maxSecrets, ...KEY_SIZE_LIMIT });
     this.#rejections = new LRUCache<string, Promise<boolean>>({
       max: options.maxSecrets,
       ttl: PASSWORD_CHECK_TTL_MS,
@@ -174,15 +164,11 @@ export class ScramVerifierStore {
 
   /**
    * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. A secret that is
-   * stored on the servers is fetched on every login, so that new roles and passwords work immediately. If no server is
-   * reachable, returns a recently cached secret. Without one, it waits for a failover to end, or rejects.
+   * stored on the servers is fetched on every login, so that new roles and passwords work immediately. If no server
+   * answers, waits for one for up to `holdTimeoutMs`, and then rejects.
    */
   async lookup(user: string, database: string): Promise<RoleLookupResult> {
-    const role = await this.#retryWhileNoServer(() =>
-      this.#lookupCoalesced(user, database).catch((error: unknown) =>
-        this.#getCachedOrThrow(this.#cache.get(cacheKey(user, database)), error as Error),
-      ),
-    );
+    const role = await this.#retryWhileNoServer(() => this.#lookupCoalesced(user, database));
     const { verifier = null, md5Hash = null, connectionLimit = -1, login = UNKNOWN_LOGIN_PROFILE } = role ?? {};
     const secret: ScramSecret = verifier
       ? { kind: 'verifier', verifier }
@@ -211,20 +197,16 @@ export class ScramVerifierStore {
     const fromClient = selectSettingsToCheck(new Map([...settings.values, ...startupOnly]));
     if (!hasObjectSetting && fromClient[0] === '') return login;
     const subject = [...names, ...fromClient] as const;
-    const key = subject.join('\0');
     const fetch = async (): Promise<string> => {
       const { rows, from } = await this.#run(connection => querySettingChecks(connection, subject));
       const value = rows
         .map(([fact]) => `, ${fact}`)
         .sort()
         .join('');
-      const facts = [toRoleFact(['settings', ...subject], value)];
-      this.#requireNotOutdated(facts, from);
-      this.#settingChecks.set(key, { value, facts, atMs: performance.now() });
+      this.#requireNotOutdated([toRoleFact(['settings', ...subject], value)], from);
       return value;
     };
-    const getCached = (error: Error): string => this.#getCachedOrThrow(this.#settingChecks.get(key), error);
-    return extend(await this.#retryWhileNoServer(() => fetch().catch(getCached)));
+    return extend(await this.#retryWhileNoServer(fetch));
   }
 
   /**
@@ -310,7 +292,7 @@ export class ScramVerifierStore {
   }
 
   forgetRoles(): void {
-    for (const cache of [this.#cache, this.#settingChecks, this.#derivedVerifiers, this.#rejections, this.seenRoles])
+    for (const cache of [this.#derivedVerifiers, this.#rejections, this.seenRoles])
       cache.clear();
   }
 
@@ -321,8 +303,8 @@ export class ScramVerifierStore {
   }
 
   /**
-   * Between an election and the opening of the new primary, the router may use no server. A login then waits like a
-   * statement, for up to `holdTimeoutMs`.
+   * During a failover or a restart, no server may answer. A login then waits like a statement, for up to
+   * `holdTimeoutMs`.
    */
   async #retryWhileNoServer<T>(attempt: () => Promise<T>): Promise<T> {
     const deadlineMs = performance.now() + this.#options.holdTimeoutMs;
@@ -330,11 +312,17 @@ export class ScramVerifierStore {
       try {
         return await attempt();
       } catch (error) {
-        if (this.#servers().addresses.length > 0 || performance.now() > deadlineMs) throw error;
+        if (!this.#mayPass(error) || performance.now() > deadlineMs) throw error;
         await sleep(SERVER_POLL_MS);
         if (this.#hasEnded) throw error;
       }
     }
+  }
+
+  #mayPass(failure: unknown): boolean {
+    if (failure instanceof ReplicasBehindError || isCausedByName(failure)) return false;
+    // Only on a member does an agent repair the router's password and rights.
+    return !(this.#areServersExternal && (isLoginRevoked(failure) || failure instanceof StatementRefused));
   }
 
   /** Repeats a failed attempt with the servers of a term that has begun meanwhile. */
@@ -345,21 +333,12 @@ export class ScramVerifierStore {
     );
   }
 
-  #getCachedOrThrow<Value>(cached: CacheEntry<Value> | undefined, failure: Error): Value {
-    // A server that answers may have a new password, and no agent repairs the router's rights on an external one.
-    const isRefused = this.#areServersExternal && (isLoginRevoked(failure) || failure instanceof StatementRefused);
-    const maxAgeMs = isRefused ? PASSWORD_CHECK_TTL_MS : this.#options.secretTtlMs;
-    if (cached === undefined || performance.now() - cached.atMs > maxAgeMs) throw failure;
-    if (failure instanceof ReplicasBehindError || !this.seenRoles.areLatest(cached.facts)) throw failure;
-    return cached.value;
-  }
-
   /**
    * Lets the logins of one role and database share a lookup that has not begun. One that has begun could miss a new
    * password. A lookup begins when the previous one has ended.
    */
   #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
-    const key = cacheKey(user, database);
+    const key = `${user}\0${database}`;
     const previous = this.#lastLookups.get(key);
     if (previous?.hasBegun === false) return previous.result;
     const run = async (): Promise<RoleRecord | null> => {
@@ -385,10 +364,9 @@ export class ScramVerifierStore {
             answer,
             role: parseRoleRecord(answer.rows),
           }));
-    const role = found?.role ?? null;
-    const facts = found === null ? [] : listRoleFacts(user, database, found.answer.rows, role);
-    if (found !== null) this.#requireNotOutdated(facts, found.answer.from);
-    this.#cache.set(cacheKey(user, database), { value: role, facts, atMs: performance.now() });
+    if (found === null) return null;
+    const { role, answer } = found;
+    this.#requireNotOutdated(listRoleFacts(user, database, answer.rows, role), answer.from);
     return role;
   }
 
@@ -531,5 +509,3 @@ const listRoleFacts = (user: string, database: string, [row]: Rows, role: RoleRe
 /** True if the database's encoding cannot hold a client's text. That must not cost other logins their connection. */
 const isCausedByName = (error: unknown): boolean =>
   error instanceof StatementRefused && /^(?:22|0A)/.test(error.fields.code);
-
-const cacheKey = (user: string, database: string): string => `${user}\0${database}`;

@@ -255,7 +255,7 @@ it('G16: a password that the server no longer accepts admits nobody, although it
   const readVerifier = async () =>
     String((await sql(servers.primary, "select rolpassword as p from pg_authid where rolname = 'hashed'"))[0]!['p']);
   const passwords = { app: 'pw', expired: 'pw', hashed: await readVerifier() };
-  const port = await servers.proxy({ ...AS_APP, secrets: { kind: 'users', passwords }, secretTtlMs: 3_600_000 });
+  const port = await servers.proxy({ ...AS_APP, secrets: { kind: 'users', passwords } });
   for (const user in passwords) expect(await tryQuery({ port, user })).toBe('admitted');
   await sql(
     servers.primary,

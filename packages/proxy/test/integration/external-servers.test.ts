@@ -45,7 +45,7 @@ describe('a proxy that discovers the roles of external servers', () => {
   it('derives the verifier for a password of the users file again, also under frequent logins', async () => {
     const admin = await fixture.client(await fixture.proxy());
     await admin.query("create role salted login password 'pw'; grant connect on database understudy_agent to salted");
-    const port = await fixture.proxy({ secrets: { kind: 'users', passwords: { salted: 'pw' } }, secretTtlMs: 1000 });
+    const port = await fixture.proxy({ secrets: { kind: 'users', passwords: { salted: 'pw' } } });
     const logIn = () => tryQuery({ port, user: 'salted' });
     expect(await logIn()).toBe('admitted');
     await admin.query("alter role salted password 'other'");

@@ -17,13 +17,13 @@ import {
   chooseServer,
   computeFreshnessRequirement,
   createHistogram,
-  getStandbyClusterSource,
   type Histogram,
   hasReachedLsnFloor,
   isBarrierPending,
   isReplicaUsable,
   isStalling,
   LONG_OUTAGE_MS,
+  leaveLastReplica,
   narrowView,
   nextProbeId,
   type ReadBarrier,
@@ -85,7 +85,7 @@ export class FreshnessTracker {
   recordCommit(session: SessionConsistencyState): void {
     this.#commitCounter.increment();
     recordCommit(this.#positions.consistencyState, session);
-    this.#positions.scheduleProbeAfterCommit();
+    this.#positions.scheduleProbe();
   }
 
   /** Must be called before a client learns of a commit that may have waited for no standby. */
@@ -93,15 +93,17 @@ export class FreshnessTracker {
     this.#commitCounter.recordUnreplicated();
   }
 
-  recordPrimaryRead(session: SessionConsistencyState): void {
+  /** @param isWrite True if the session is in the middle of a write, whose commit will cover the read. */
+  recordPrimaryRead(session: SessionConsistencyState, isWrite = false): void {
     recordPrimaryRead(this.#positions.consistencyState, session);
+    if (!isWrite) this.#positions.scheduleProbe();
   }
 
   recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
     const state = this.#positions.serverStates.get(id);
     // A server that is no longer polled cannot have been past the end of the primary's WAL, as after a commit.
     if (state === undefined || id === this.#positions.primaryProber?.server.id)
-      recordCommit(this.#positions.consistencyState, session);
+      leaveLastReplica(session, this.#positions.view);
     else recordReplicaRead(state, session);
   }
 
@@ -189,7 +191,7 @@ export class FreshnessTracker {
     };
     let decision = chooseServer(view, request, session, nowMs, Math.random);
     // Without a primary, the replicas that suit the read may never get the last commits.
-    if (decision.kind === 'hold' && view.outage?.isLong && view !== wholeView)
+    if (decision.kind === 'hold' && view.outage.lowersDemands && view !== wholeView)
       decision = chooseServer(wholeView, request, session, nowMs, Math.random);
     const chosen = decision.kind === 'replica' ? decision.replica : decision.kind === 'primary' ? view.primary : null;
     if (chosen !== null) recordChoice(chosen, nowMs);
@@ -218,7 +220,7 @@ export class FreshnessTracker {
    */
   #extendForProbe(timeoutMs: number): number {
     const isWorking =
-      this.#positions.primaryProber?.isFailing === false && this.#positions.view.outage?.quorum !== 'reached';
+      this.#positions.primaryProber?.isFailing === false && this.#positions.view.outage.floorSource !== 'quorum';
     return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
   }
 
@@ -273,22 +275,16 @@ export class FreshnessTracker {
     const startedAtMs = performance.now() + this.#getPollDelayMs();
     while (!this.lacksFloor && !this.hasReplayed(id, barrier)) {
       const { outage, policy } = this.#positions.view;
-      const leftMs = startedAtMs + (outage ? LONG_OUTAGE_MS : policy.freshWaitMs) - performance.now();
+      const leftMs = startedAtMs + (outage.primaryAnswers ? policy.freshWaitMs : LONG_OUTAGE_MS) - performance.now();
       if (leftMs <= 0) return false;
       await this.waitForProgress(barrier, leftMs);
     }
     return true;
   }
 
-  /**
-   * True if neither the primary nor a quorum can be expected to give a floor. That includes a standby cluster, and a
-   * tracker that has stopped.
-   */
+  /** See `OutageRule.lacksFloor`. A tracker that has stopped gets no floor either. */
   get lacksFloor(): boolean {
-    const { view, isStopped } = this.#positions;
-    const { topology, outage } = view;
-    if (isStopped || getStandbyClusterSource(topology) !== null) return true;
-    return outage?.quorum === 'missing' && (topology.primary.kind === 'absent' || topology.isStale || outage.isLong);
+    return this.#positions.isStopped || this.#positions.view.outage.lacksFloor;
   }
 
   /** True if the barrier's floor is known, and the replica has been seen to reach it. */
@@ -315,7 +311,7 @@ export class FreshnessTracker {
     barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
     // A later quorum read covers the same commits, without the WAL that the primary has not sent.
     const { outage, topology } = this.#positions.view;
-    if (outage?.quorum === 'reached' && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
+    if (outage.floorSource === 'quorum' && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
       barrier.floor = floor;
     if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#positions.view;
     return withReadBarrier(this.#positions.view, barrier);

@@ -7,6 +7,7 @@ import {
   getServerKey,
   getStandbyClusterSource,
   hasReachedLsnFloor,
+  type OutageRule,
   type ReadBarrier,
   type ReplicaState,
   type RoutableServer,
@@ -36,7 +37,7 @@ const toFreshServer = (server: RoutableServer): LookupServer => ({
   hasReached: () => true,
 });
 
-/** The replicas are known to lack commits, so no answer of theirs and no cached one can be trusted. */
+/** The replicas are known to lack commits, so no answer of theirs can be trusted. */
 export class ReplicasBehindError extends Error {}
 
 /** The servers for one router's lookups. */
@@ -56,7 +57,7 @@ export class LookupServerChooser {
   /** False if there is no primary, or if it is away and replicas take its work. */
   get usesPrimary(): boolean {
     const { primaryProber, view } = this.#positions;
-    return primaryProber !== null && !(primaryProber.isAway && view.outage?.avoidsPrimary);
+    return primaryProber !== null && !(primaryProber.isAway && view.outage.avoidsPrimary);
   }
 
   /** The servers that may answer, fresh or not, the primary first. */
@@ -96,7 +97,7 @@ export class LookupServerChooser {
       if (this.usesPrimary && prober !== failedPrimary) {
         yield toFreshServer(prober.server);
         // A probe shows whether the primary has failed only this lookup.
-        if (positions.view.outage === null) await freshness.waitForBarrier((barrier = freshness.createBarrier()));
+        if (positions.view.outage.primaryAnswers) await freshness.waitForBarrier((barrier = freshness.createBarrier()));
         failedPrimary = prober.isAway ? null : prober;
       }
       const since = (barrier ??= freshness.createBarrier());
@@ -140,7 +141,7 @@ export class LookupServerChooser {
     const prober = positions.primaryProber;
     if (prober === null || getServerKey(prober.server) !== getServerKey(server)) return () => undefined;
     const check = (): void => {
-      if (!positions.view.outage?.avoidsPrimary || (positions.primaryProber === prober && !prober.isAway)) return;
+      if (!positions.view.outage.avoidsPrimary || (positions.primaryProber === prober && !prober.isAway)) return;
       stop();
       abort(new FormerServerError('the primary does not answer'));
     };
@@ -156,8 +157,9 @@ export class LookupServerChooser {
   /** Resolves once the primary has answered or refused a probe, or replicas take its work. */
   async waitUntilDecided(): Promise<void> {
     const positions = this.#positions;
-    if (positions.view.outage === null) await this.#freshness.waitForBarrier(this.#freshness.createBarrier());
-    while (positions.view.outage?.avoidsPrimary === false && positions.hasReplicas && !positions.isStopped)
+    if (positions.view.outage.primaryAnswers) await this.#freshness.waitForBarrier(this.#freshness.createBarrier());
+    const isUndecided = ({ primaryAnswers, avoidsPrimary }: OutageRule): boolean => !primaryAnswers && !avoidsPrimary;
+    while (isUndecided(positions.view.outage) && positions.hasReplicas && !positions.isStopped)
       await positions.waiters.waitForProbe(Number.POSITIVE_INFINITY, TICK_MS);
   }
 

@@ -1,5 +1,5 @@
-// Gets floors from a quorum of replicas while the primary does not answer, and keeps the `PrimaryOutage` that tells the
-// routing decisions about it. `core/src/failover/election/quorum-read.ts` has the argument.
+// Gets floors from a quorum of replicas while the primary does not answer, and keeps the `PrimaryOutage` from which
+// `decideOutageRule` follows. `core/src/failover/election/quorum-read.ts` has the argument.
 //
 // A quorum read takes the ID of a probe, and answers that probe in the primary's place. One is in flight at a time, and
 // it serves all reads that began before it.
@@ -59,11 +59,11 @@ export class OutageTracker {
   setPrimaryAway(isAway: boolean): void {
     if (isAway === (this.outage !== null)) return;
     clearTimeout(this.#longTimer);
-    this.outage = isAway ? { quorum: 'unknown', isLong: false, avoidsPrimary: false } : null;
+    this.outage = isAway ? { quorum: 'unknown', isLong: false, hasServingReplica: false } : null;
     if (!isAway) return;
     this.sinceMs = performance.now();
     this.#longTimer = setTimeout(() => {
-      this.#change({ isLong: true, avoidsPrimary: this.outage!.avoidsPrimary || this.#owner.hasReplicas });
+      this.#change({ isLong: true, hasServingReplica: this.outage!.hasServingReplica || this.#owner.hasReplicas });
     }, LONG_OUTAGE_MS).unref();
   }
 
@@ -74,8 +74,8 @@ export class OutageTracker {
 
   /** Call this when the floor or a replica's position has changed. */
   checkReplicas(): void {
-    if (this.outage?.quorum === 'reached' && !this.outage.avoidsPrimary && this.#owner.hasFreshReplica)
-      this.#change({ avoidsPrimary: true });
+    if (this.outage?.quorum === 'reached' && !this.outage.hasServingReplica && this.#owner.hasFreshReplica)
+      this.#change({ hasServingReplica: true });
   }
 
   /** See `SharedCommitCounter.unreplicatedCount`. Read this before a probe is sent to the primary. */

@@ -11,6 +11,7 @@ import {
   currentTimeline,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
+  getLastPrimaryAnswer,
   getStandbyClusterSource,
   hasReachedLsnFloor,
   hasUnprobedCommit,
@@ -36,6 +37,7 @@ import {
   recordPrimaryPosition,
   recordProbeResult,
   recordQuorumFloor,
+  recordReplayedPosition,
   replayRateIntervalMs,
   type Topology,
 } from '@understudy/core/routing';
@@ -53,8 +55,8 @@ import type { SharedCommitCounter } from './shared-commit-counter.ts';
 import { SharedProbes } from './shared-probes.ts';
 
 /**
- * The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the
- * router still knows the position that a replica must reach for the commit to be visible.
+ * The primary is probed this long after a commit or a read there, even if no read needs the result. If the primary then
+ * dies, the router still knows the position that a replica must reach for that session.
  */
 const POST_COMMIT_PROBE_MS = 5;
 /** Further commits without a read, as in a restore, are covered by the slow poll. */
@@ -76,7 +78,7 @@ export interface PositionSources {
 
 /**
  * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
- * probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token.
+ * probe raises the floor only if it was sent at startup, after work on the primary, or for a read or a session token.
  * Other probes only measure replica lag. Other files hold the tracker as `Readonly`.
  */
 export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, OutageTrackerOwner {
@@ -160,14 +162,13 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
 
   /** See `RouterTraffic.outageReads`. */
   get outageReads(): OutageReads | undefined {
-    const { outage, policy, topology } = this.view;
-    // A primary that is only busy often causes short outages.
-    if (outage === null || (!outage.isLong && topology.primary.kind !== 'absent')) return undefined;
-    if (outage.quorum === 'reached' && this.hasFreshReplica) return { state: 'fresh' };
-    const reason = outage.quorum === 'missing' ? this.outages.obstacle : 'no replica is known to have the last commits';
+    const { outage, policy } = this.view;
+    if (!outage.isReported) return undefined;
+    if (outage.floorSource === 'quorum' && this.hasFreshReplica) return { state: 'fresh' };
+    if (outage.floorSource !== 'none') return { state: 'waiting', reason: 'no replica is known to have the last commits' };
     const hasReplica = pickMostAdvancedReplica(this.view, performance.now()) !== null;
-    const isStale = outage.isLong && outage.quorum === 'missing' && policy.withoutPrimary === 'stale' && hasReplica;
-    return { state: isStale ? 'stale' : 'waiting', reason };
+    const isStale = outage.lowersDemands && policy.withoutPrimary === 'stale' && hasReplica;
+    return { state: isStale ? 'stale' : 'waiting', reason: this.outages.obstacle };
   }
 
   get hasReplicas(): boolean {
@@ -341,7 +342,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   }
 
   /** Probes the primary shortly, unless a read does so first. */
-  scheduleProbeAfterCommit(): void {
+  scheduleProbe(): void {
     if (++this.#commitsSinceLastRead > MAX_PROBED_COMMITS_PER_READ) return;
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
@@ -407,6 +408,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     if (probeId <= lastAnsweredId) return;
     const hasFallen = floor.lsn < this.consistencyState.floor.lsn;
     recordQuorumFloor(this.consistencyState, probeId, floor);
+    for (const { position } of this.view.candidates)
+      recordReplayedPosition(this.consistencyState, position, this.view.topology);
     this.lag.recordPrimaryLsn(floor.lsn, startedAtMs);
     this.#publishProbeResult(lastAnsweredId, probeId, { endOfWal: floor, commitBound: floor, xmax: UNKNOWN_XMAX });
     if (hasFallen) this.waiters.wakeAll();
@@ -458,9 +461,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     };
     recordProbeResult(state, observation, now, this.#policy.balance);
     this.#recordReplayedProbe(state);
+    recordReplayedPosition(this.consistencyState, position, topology);
     const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
     state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
-    if (this.view.outage !== null) this.outages.checkReplicas();
+    this.outages.checkReplicas();
     // The answer also lets this replica's sessions read on one that is further ahead.
     for (const { state: each } of this.#pollers.values())
       if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))
@@ -470,13 +474,14 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   // ---- Polling
 
   #nextProbePurpose(): PrimaryProbePurpose {
-    return hasUnprobedCommit(this.consistencyState) ? 'floor' : 'sample';
+    const state = this.consistencyState;
+    return hasUnprobedCommit(state) || state.readProbeId > getLastPrimaryAnswer(state).probeId ? 'floor' : 'sample';
   }
 
   probePrimary(purpose: PrimaryProbePurpose): void {
     if (this.isStopped) return;
     void this.primaryProber?.probe(purpose);
-    if (this.view.outage !== null) this.outages.requestProbe();
+    this.outages.requestProbe();
   }
 
   /** With `unlessAtLsn`, leaves out the replicas that are known to have that position. */

@@ -135,7 +135,7 @@ export class EarlyBegin {
     const { context, state, backends, catalog } = this.#components;
     const pool = backends.getPrimaryPool();
     if (reads.hasTried || !pool?.canSpareForOptionalWork || backends.primary !== null) return;
-    if (context.positions.view.outage?.avoidsPrimary) return;
+    if (context.positions.view.outage.avoidsPrimary) return;
     reads.hasTried = true;
     const session = { ...describeSessionForCheckout(state, backends), hasBackendTransaction: false };
     const decide = (each: BackendConnection) => decideCheckout(each, session, ANY_WRITE, catalog.lookup.snapshot);

@@ -5,7 +5,7 @@
 // and setting it in another.
 
 import {
-  applyConsistencyToken,
+  raiseReadFloor,
   formatConsistencyToken,
   getStandbyClusterSource,
   parseConsistencyToken,
@@ -116,7 +116,7 @@ export function setConsistencyToken(
     return commandError('57P03', 'the cluster is not known yet, so that a token cannot be read; try again');
   const parsed = parseConsistencyToken(text, positions.systemIdentifier, ...(topology.upgradeSystemIds ?? []));
   if (!parsed.ok) return commandError('22023', `invalid value for understudy.token: ${parsed.message}`);
-  applyConsistencyToken(state.consistencyState, parsed.floor, topology);
+  raiseReadFloor(state.consistencyState, parsed.floor, topology);
   return commandTagResult('SET');
 }
 

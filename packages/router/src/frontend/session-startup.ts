@@ -65,7 +65,7 @@ async function fetchInitialParameterStatus(
     const { topology } = context.topologyTracker;
     let failure: Error | null = null;
     const primary =
-      topology.primary.kind === 'open' && !context.positions.view.outage?.avoidsPrimary
+      topology.primary.kind === 'open' && !context.positions.view.outage.avoidsPrimary
         ? [{ server: topology.primary.server, role: 'primary' as const }]
         : [];
     for (const { server, role } of [

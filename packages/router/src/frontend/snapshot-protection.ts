@@ -148,7 +148,7 @@ export class SnapshotProtection {
     // A drain waits for the snapshots on replicas.
     if (primary.kind === 'draining' && usesOneSnapshot) return true;
     // The election or the restarts that follow a planned stop interrupt the replicas, and these reads cannot move.
-    const hasStopped = isStopPlanned === true && context.positions.view.outage !== null;
+    const hasStopped = isStopPlanned === true && !context.positions.view.outage.primaryAnswers;
     return hasStopped && (usesOneSnapshot || (this.#runsQueries(request) && isStreamed(request)));
   }
 

@@ -265,9 +265,7 @@ export class RequestDispatcher {
     facts.fullPrimary = topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null;
     facts.clockWaitMs = dependsOnTime ? request.arrivedAtMs + positions.maxReplicaClockLagMs - performance.now() : 0;
     facts.maxWaitMs = options.freshWaitMs;
-    const { outage } = positions.view;
-    facts.avoidsPrimary = outage !== null && outage.avoidsPrimary;
-    facts.hasLongLackedPrimary = outage !== null && outage.isLong && topology.primary.kind === 'absent';
+    facts.outage = positions.view.outage;
     facts.readsInTransactions = options.readsInTransactions;
     facts.hasReportReplica = positions.view.policy.roleReplicas.has(backends.user.identity.user);
     facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
@@ -290,7 +288,7 @@ export class RequestDispatcher {
       return null;
     }
     const names = description.unresolvedNames;
-    const avoidsPrimary = context.positions.view.outage?.avoidsPrimary === true;
+    const { avoidsPrimary } = context.positions.view.outage;
     if (
       this.#schemaChanges.isInBurst &&
       !avoidsPrimary &&

@@ -44,7 +44,7 @@ import {
 } from '../state/resets.ts';
 import { updateStatelessTables } from '../state/stateless-tables.ts';
 import { SessionAuditor } from './auditor.ts';
-import { isErrorOfReadOnlyTransaction, learnFromReplicaRefusal } from './replica-refusal.ts';
+import { isErrorOfReadOnlyTransaction, isFaultOfStatement, learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
 import { waitUntilSettingsAreStored } from './stored-settings.ts';
 
@@ -306,6 +306,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
         ? { kind: 'needs-primary', reason: routeReason('transaction-portal') }
         : null;
     }
+    if (context.positions.view.outage.avoidsPrimary && isFaultOfStatement(cause)) return null;
     if (state.hasSnapshotOnReplica && !describeRequest(request).endsTransaction) {
       if (isErrorOfReadOnlyTransaction(cause)) return null;
       // Hot standby lacks a feature, so a retry on a replica would fail too.

@@ -120,7 +120,7 @@ export class PrimaryDispatcher {
     snapshots.releaseIfUnused();
     const { request } = plan;
     this.#avoidable = last === undefined && mayAvoidPrimary(plan, reason) ? request.progress : null;
-    if (this.#avoidable !== null && context.positions.view.outage?.avoidsPrimary && this.#canLeaveTransaction) {
+    if (this.#avoidable !== null && context.positions.view.outage.avoidsPrimary && this.#canLeaveTransaction) {
       const isFirstTime = !request.progress.hasLeftPrimary;
       if (state.transaction?.place.kind === 'on-primary') this.#giveUp(state.transaction.place.connection);
       state.transaction?.leavePrimary();

@@ -98,13 +98,13 @@ export class ReadDispatcher {
     const last = inFlight.last;
     const { recheck, user } = backends.user.identity;
     const { outage } = context.positions.view;
-    if (recheck && requestedLevel.kind === 'strong' && outage === null)
+    if (recheck && requestedLevel.kind === 'strong' && outage.primaryAnswers)
       return this.#waiter.blockOnCancellable(request, recheck());
 
     // A read that has waited is dispatched again, and must keep its turn on a replica.
     const isFirstDispatch = last === undefined && request.progress.readWait === null;
     const mayMove =
-      isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto' && outage === null;
+      isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto' && outage.primaryAnswers;
     const costReason = mayMove ? context.readCosts.takePrimaryTurn(request.texts[0]!, user) : null;
     if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
@@ -126,7 +126,7 @@ export class ReadDispatcher {
 
     if (last !== undefined) return this.#pipeline(plan, level, wait, last.connection);
     // Without a floor, identical reads of different sessions may wait, or accept a stale answer.
-    if (context.positions.view.outage?.quorum === 'missing') this.#sharedReader.abandon();
+    if (outage.floorSource === 'none') this.#sharedReader.abandon();
     else if (plan.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     return (
       (backends.replica && this.#sendOnHeldConnection(plan, level, wait, backends.replica)) ??
@@ -191,7 +191,7 @@ export class ReadDispatcher {
       preference: state.routerSettings.route,
       level,
       sessionLevel:
-        context.positions.view.outage && !snapshots.isHolding ? state.consistencyLevelFor(request) : undefined,
+        context.positions.view.outage.lowersDemands && !snapshots.isHolding ? state.consistencyLevelFor(request) : undefined,
       waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
       role: backends.user.identity.user,
@@ -258,7 +258,7 @@ export class ReadDispatcher {
   #dispatchWithoutReplica(plan: RequestPlan, { kind, reason }: RouteDecision): DispatchResult {
     const { request } = plan;
     const { context, state, responder } = this.#components;
-    const hasQuorum = context.positions.view.outage?.quorum === 'reached';
+    const hasQuorum = context.positions.view.outage.floorSource === 'quorum';
     const mayUsePrimary =
       !hasQuorum &&
       (reason === 'primary-draining' || state.isTransactionWritable || plan.description.setupServer !== null);

@@ -8,7 +8,7 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, classifyAsWrite } from '../requests/client-request.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 
-const ROUTINE_FIELD = 0x52;
+const [POSITION_FIELD, ROUTINE_FIELD] = [0x50, 0x52];
 /** The routines that report "cannot use serializable mode in a hot standby" (predicate.c, and guc.c for variable.c). */
 const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
   'GetSerializableTransactionSnapshot',
@@ -22,6 +22,13 @@ const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
  */
 export const isErrorOfReadOnlyTransaction = ({ code, others }: ErrorFields): boolean =>
   ['34000', 'XX000', '53200', '53400'].includes(code) || others?.get(ROUTINE_FIELD) === 'PreventCommandIfReadOnly';
+
+/**
+ * Returns true if a server with the same catalog would reject the statement too: it has failed in parse analysis, or its
+ * result type has changed. Hot standby refuses features with the same SQLSTATE.
+ */
+export const isFaultOfStatement = ({ code, others }: ErrorFields): boolean =>
+  code === '0A000' && (others?.has(POSITION_FIELD) || others?.get(ROUTINE_FIELD) === 'RevalidateCachedQuery');
 
 /**
  * Returns the outcome of the attempt, and remembers what the error reveals: that the statement writes, or that
@@ -41,5 +48,6 @@ export function learnFromReplicaRefusal(
   }
   if (cause.code === '0A000' && SERIALIZABLE_REFUSAL_ROUTINES.has(cause.others?.get(ROUTINE_FIELD) ?? ''))
     state.settings.recordRefusalByReplica();
-  return { kind: 'needs-primary', reason: routeReason('replica-refused', `${from.member}: ${cause.message}`) };
+  const code = isFaultOfStatement(cause) ? 'statement-refused' : 'replica-refused';
+  return { kind: 'needs-primary', reason: routeReason(code, `${from.member}: ${cause.message}`) };
 }

@@ -100,7 +100,7 @@ export class ReplicaTransactionDispatcher {
   get #waitBeforePrimaryMs(): number {
     const { context, state } = this.#components;
     const { outage } = context.positions.view;
-    if (outage === null) return context.options.freshWaitMs;
+    if (outage.primaryAnswers) return context.options.freshWaitMs;
     const canStartOnAnotherReplica = outage.avoidsPrimary && state.transaction?.hasOnlySetup;
     return canStartOnAnotherReplica ? context.options.freshWaitMs : this.#maxWaitMs;
   }
@@ -121,7 +121,7 @@ export class ReplicaTransactionDispatcher {
    */
   get #maxWaitMs(): number {
     const { options, positions } = this.#components.context;
-    return options.holdTimeoutMs === toTimerMs(0) && positions.view.outage === null
+    return options.holdTimeoutMs === toTimerMs(0) && positions.view.outage.primaryAnswers
       ? DEFAULT_SETTINGS.proxy.holdTimeoutMs
       : options.holdTimeoutMs;
   }

@@ -7,6 +7,7 @@ import {
   type ConsistencyLevel,
   EVENTUAL_CONSISTENCY,
   isReasonOfText,
+  type OutageRule,
   type RouteReason,
   routeReason,
   STRONG_CONSISTENCY,
@@ -75,10 +76,7 @@ export interface RouteContext {
   readonly readsInTransactions: 'replicas' | 'primary' | 'all';
   /** True if a replica is set aside for the session's role. */
   readonly hasReportReplica: boolean;
-  /** See `PrimaryOutage.avoidsPrimary`. */
-  readonly avoidsPrimary: boolean;
-  /** True if there has been no primary for longer than a failover takes. */
-  readonly hasLongLackedPrimary: boolean;
+  readonly outage: Pick<OutageRule, 'avoidsPrimary' | 'runsSnapshotsOnReplica'>;
 }
 
 /** The context of a session that has nothing in flight and no transaction, in a healthy cluster. */
@@ -94,8 +92,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   maxWaitMs: 0,
   readsInTransactions: 'replicas',
   hasReportReplica: false,
-  avoidsPrimary: false,
-  hasLongLackedPrimary: false,
+  outage: { avoidsPrimary: false, runsSnapshotsOnReplica: false },
 };
 
 /** Returns the next step for a request. The checks are in order of precedence. */
@@ -149,6 +146,7 @@ function routeOutsideTransaction(
   if (!request.complete && (!behavesAsReadCommitted(state.isolation) || description.callsStatefulCode))
     return { kind: 'primary', reason: routeReason('incomplete-request') };
   if (request.destination === 'replica') return routeRead(request, state, context);
+  if (failsOnReplicaInstead(request, description, context)) return STRONG_READ;
   const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
@@ -156,6 +154,22 @@ function routeOutsideTransaction(
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
   if (clusterMode === 'standby' && description.isSyntacticallyRead) return routeRead(request, state, context);
   return routeSessionSetup(request, description, state, context) ?? { kind: 'primary', reason: description.reason };
+}
+
+/** Returns true if the primary does not answer, and the request is a read that any server will reject. */
+function failsOnReplicaInstead(
+  request: ClientRequest,
+  { isSyntacticallyRead, queries }: RequestDescription,
+  context: RouteContext,
+): boolean {
+  if (!context.outage.avoidsPrimary || request.usedStaleCatalog) return false;
+  return isSyntacticallyRead && request.statements.length <= 1 && queries.every(each => namesMissingObject(each, context));
+}
+
+function namesMissingObject({ unknownRelations, unknownFunctions }: ParsedQuery, context: RouteContext): boolean {
+  // The cached catalog omits some system objects that do exist.
+  const missing = [...unknownRelations, ...unknownFunctions.map(({ schema, name }) => schema ?? name)];
+  return context.namesMissingObjects && missing.some(name => !name.startsWith('pg_'));
 }
 
 /** Routes SET and similar statements to a replica, unless the session holds a backend that they must take effect on. */
@@ -168,7 +182,7 @@ function routeSessionSetup(
   const server = description.setupServer;
   if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
   // The next statement probably runs where the last one did. A replica would first need the primary's position.
-  if (state.hasJustUsedPrimary && !context.avoidsPrimary && getSoleCustomSettingName(request) !== null) return null;
+  if (state.hasJustUsedPrimary && !context.outage.avoidsPrimary && getSoleCustomSettingName(request) !== null) return null;
   // If an earlier read were retried, the response to this request would be discarded, but not its effect.
   if (context.hasInFlight) return { kind: 'await' };
   if (request.usedStaleCatalog) return null;
@@ -234,7 +248,7 @@ function routeInTransaction(
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
     findReasonToUsePrimary(request, state, context) ??
-    findReasonNotToLead(request, description, state) ??
+    (failsOnReplicaInstead(request, description, context) ? null : findReasonNotToLead(request, description, state)) ??
     findReasonToExpectWrite(request, state, context);
   if (transactionServerRole === 'replica')
     return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
@@ -252,7 +266,7 @@ export function staysOnReplica(state: SessionState, context: RouteContext): bool
   const isAsked =
     context.readsInTransactions === 'all' ||
     context.hasReportReplica ||
-    (context.hasLongLackedPrimary && !state.isTransactionReadCommitted) ||
+    (context.outage.runsSnapshotsOnReplica && !state.isTransactionReadCommitted) ||
     state.routerSettings.route === 'replica' ||
     state.transaction?.hints.route === 'replica';
   return (isAsked || state.hasSnapshotOnReplica) && state.isReadOnlyForReplica('read-write');
@@ -280,7 +294,7 @@ function findReasonToExpectWrite(
 ): RouteReason | null {
   const isExpected = texts.length === 1 && usuallyPrecedesWrite(texts[0]!) && state.isTransactionWritable;
   return isExpected &&
-    !context.avoidsPrimary &&
+    !context.outage.avoidsPrimary &&
     context.fullPrimary === null &&
     state.routerSettings.route !== 'replica'
     ? routeReason('transaction-will-write')
@@ -398,8 +412,6 @@ function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, con
     if (kind === 'write' || (kind === 'copy' && writesRows))
       return (type === 'ddl' || writesRows) && !parsed.mayBeRewritten;
     if (kind !== 'read' && kind !== 'copy') return facts.has('takes-read-locks');
-    // The cached catalog omits some system objects that do exist.
-    const missing = [...parsed.unknownRelations, ...parsed.unknownFunctions.map(({ schema, name }) => schema ?? name)];
-    return context.namesMissingObjects && missing.some(name => !name.startsWith('pg_'));
+    return namesMissingObject(parsed, context);
   });
 }
