@@ -36,6 +36,8 @@ const atLevel = (level: string) => connect({ options: `-c understudy.consistency
 const listReplicas = () => status.members.filter(({ role }) => role === 'replica');
 const write = (client: pg.Client) => client.query(`INSERT INTO posts VALUES (${++lastId})`);
 const read = async (client: pg.Client): Promise<number> => (await client.query(READ)).rows[0].id;
+/** A token needs the primary's position after the client's last statement. */
+const waitForProbe = (client: pg.Client) => client.query('SHOW understudy.token');
 const freezeMember = async (member = primaryOf(status)) => void thaws.push(await freeze(cluster, member));
 const thawAll = () => thaws.splice(0).forEach(thaw => thaw());
 const waitForReads = (state: string, reason = '') =>
@@ -135,12 +137,13 @@ describe('while the primary is frozen', () => {
   test.each(['strong', 'session'])('a floor in WAL that was never sent does not stop a %s reader', async level => {
     const [direct, client] = [await connectToPrimary(), await atLevel(level)];
     await write(client);
+    await waitForProbe(client);
     await freezeWalSenders(direct);
     await direct.query('BEGIN');
     await direct.query('INSERT INTO posts VALUES (-1)');
     // After a commit through the router, the floor is the end of the WAL. This commit writes nothing.
     await client.query('UPDATE posts SET id = id WHERE false');
-    await client.query('SHOW understudy.token');
+    await waitForProbe(client);
     await freezeMember();
     expect(await read(client)).toBe(lastId);
   });
@@ -199,6 +202,7 @@ describe('while the primary is frozen', () => {
     await client.query('BEGIN');
     await read(client);
     expect(await lastRoute(client)).toContain(primaryOf(status).id);
+    await waitForProbe(client);
     for (const replica of replicas) await replica.query('SELECT pg_wal_replay_resume()');
     await freezeMember();
     expect(await read(client)).toBe(lastId);
@@ -254,6 +258,104 @@ describe('while the primary is frozen', () => {
     await waitForReads('waiting', 'a commit that waited for no standby');
     thawAll();
     expect(await seen).toEqual(readers.map(() => lastId));
+  });
+
+  describe('G4: after code has lowered the level of a commit', () => {
+    beforeAll(async () => {
+      const client = cluster.client();
+      await client.connect();
+      await client.query(`CREATE TABLE lazy (level text DEFAULT set_config('synchronous_commit', 'off', true));
+        CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE command; END';
+        CREATE FUNCTION set_local(name text, value text) RETURNS text LANGUAGE sql AS 'SELECT set_config(name, value, true)'`);
+      await client.end();
+    });
+
+    const LOWER = "'SET LOCAL synchronous' || '_commit = off'";
+    test.each<[string, (id: number) => (string | pg.QueryConfig)[]]>([
+      ['in a simple query', id => [`INSERT INTO posts SELECT ${id} FROM run(${LOWER})`]],
+      ['with parameters', id => [{ text: `INSERT INTO posts SELECT $1 FROM run(${LOWER})`, values: [id] }]],
+      ['in a transaction', id => ['BEGIN', `INSERT INTO posts VALUES (${id})`, `SELECT run(${LOWER})`, 'COMMIT']],
+      ['in a DO block', id => [`DO $$ BEGIN EXECUTE ${LOWER}; INSERT INTO posts VALUES (${id}); END $$`]],
+      ['in a default', id => [`WITH l AS (INSERT INTO lazy DEFAULT VALUES) INSERT INTO posts VALUES (${id})`]],
+      ['through a wrapper', id => [`INSERT INTO posts SELECT ${id} FROM set_local('synchronous_commit', 'local')`]],
+      [
+        'in a prepared statement',
+        id => [
+          "PREPARE p(int) AS INSERT INTO posts SELECT $1 FROM set_config('synchronous_commit', 'off', true)",
+          `EXECUTE p(${id})`,
+        ],
+      ],
+    ])('%s, a read waits for it', async (_, listStatements) => {
+      const [direct, writer, reader] = [await connectToPrimary(), await connect(), await connect()];
+      await read(reader);
+      await freezeWalSenders(direct);
+      for (const statement of listStatements(++lastId)) await writer.query(statement as string);
+      await freezeMember();
+      const seen = read(reader);
+      await Promise.race([seen, waitForReads('waiting', 'a commit that waited for no standby')]);
+      thawAll();
+      expect(await seen).toBe(lastId);
+    });
+
+    test('G20: reads go on if the backend has shown that the code has left the level alone', async () => {
+      const [direct, writer, reader] = [await connectToPrimary(), await connect(), await connect()];
+      await writer.query('BEGIN');
+      await writer.query("SELECT set_local('app.tenant', 'a')");
+      await write(writer);
+      // The probes that would cover the commit stay unanswered.
+      const probes = await direct.query("SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router'");
+      freezeProcesses(probes.rows.map(({ pid }) => pid));
+      await writer.query('COMMIT');
+      await freezeMember();
+      expect([await read(reader), await read(writer)]).toEqual([lastId, lastId]);
+    });
+  });
+
+  test.each([
+    ['strong', 'after'],
+    ['strong', 'before'],
+    ['session', 'after'],
+  ])('G4: a %s session that loses the primary %s its next probe does not go back in time', async (level, when) => {
+    const [direct, client, bystander] = [await connectToPrimary(), await atLevel(level), await connect()];
+    await Promise.all([read(client), read(bystander)]);
+    await freezeWalSenders(direct);
+    await direct.query('SET synchronous_commit = local');
+    await write(direct);
+    const probes = await direct.query("SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router'");
+    if (when === 'before') freezeProcesses(probes.rows.map(({ pid }) => pid));
+    expect((await client.query(`/* understudy:primary */ ${READ}`)).rows).toEqual([{ id: lastId }]);
+    if (when === 'after') await waitForProbe(client);
+    await freezeMember();
+    const seen = read(client);
+    await read(bystander);
+    await waitForReads('fresh');
+    thawAll();
+    expect(await seen).toBe(lastId);
+  });
+
+  test('G10: an error that any server would give does not wait for the primary', async () => {
+    const [direct, client] = [await connectToPrimary(), await connect()];
+    const runPrepared = () => client.query({ name: 'all', text: 'SELECT * FROM widened' });
+    await direct.query('CREATE TABLE widened (a int)');
+    await until('a read on a replica', async () => {
+      await runPrepared();
+      return !(await lastRoute(client)).includes(primaryOf(status).id);
+    });
+    await waitForProbe(client);
+    await direct.query('ALTER TABLE widened ADD b int');
+    await freezeMember();
+    await expect(runPrepared()).rejects.toMatchObject({ code: '0A000', routine: 'RevalidateCachedQuery' });
+    for (const [sql, code] of [
+      ['SELECT * FROM missing', '42P01'],
+      ['SELECT missing(1)', '42883'],
+      ['SELECT FROM posts WHERE generate_series(1, 2) > 1', '0A000'],
+    ] as const) {
+      await expect(client.query(sql)).rejects.toMatchObject({ code });
+      await client.query('BEGIN');
+      await expect(client.query(sql)).rejects.toMatchObject({ code });
+      await client.query('ROLLBACK');
+    }
+    expect(await read(client)).toBe(lastId);
   });
 
   test('G4: a strong read does not share the answer to a read that may be stale', async () => {

@@ -24,8 +24,8 @@ export function toFailoverConfig(settings: Settings['failover']): FailoverConfig
     // An idle primary sends one keepalive a second.
     streamVetoMs: Math.max(1500, Math.round(leaseMs / 2)),
     replicaTimeoutMs: Math.max(5000, Math.round(leaseMs * 1.25)),
-    // The failover of a lost primary waits this out, which should cost less than a second in both profiles.
-    viewLifetimeMs: Math.max(850, Math.round(leaseMs / 10)),
+    // The failover of a lost primary waits this out, so it is short in both profiles.
+    viewLifetimeMs: Math.max(500, Math.round(leaseMs / 16)),
   };
 }
 

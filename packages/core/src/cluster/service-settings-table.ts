@@ -50,7 +50,7 @@ export const SERVICE_SETTINGS_TABLE = {
     default: null,
     scope: 'routerStart',
     description:
-      'A proxy stops using the primary if its view of the cluster was last confirmed this long ago. The default, which is also the most, is a tenth of failover.leaseMs, but at least 850.',
+      'A proxy stops using the primary if its view of the cluster was last confirmed this long ago. The default, which is also the most, is a sixteenth of failover.leaseMs, but at least 500.',
   },
   'application.user': {
     type: 'sqlName',

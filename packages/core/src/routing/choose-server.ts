@@ -14,7 +14,12 @@ import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
-import { computeFreshnessRequirement, type FreshnessRequirement, hasUnprobedRead, leaveLastReplica } from './freshness-requirement.ts';
+import {
+  computeFreshnessRequirement,
+  type FreshnessRequirement,
+  hasUnprobedRead,
+  leaveLastReplica,
+} from './freshness-requirement.ts';
 import {
   areAllReplicasLate,
   findUsableReplica,

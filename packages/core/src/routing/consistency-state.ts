@@ -89,7 +89,14 @@ export function createRouterConsistencyState(): RouterConsistencyState {
 
 /** Creates the state of a session that has not read or written anything. */
 export function createSessionConsistencyState(): SessionConsistencyState {
-  return { floor: NO_LSN_FLOOR, primaryProbeId: 0, readFloor: NO_LSN_FLOOR, readProbeId: 0, replicaId: null, replicaProbeId: 0 };
+  return {
+    floor: NO_LSN_FLOOR,
+    primaryProbeId: 0,
+    readFloor: NO_LSN_FLOOR,
+    readProbeId: 0,
+    replicaId: null,
+    replicaProbeId: 0,
+  };
 }
 
 /**

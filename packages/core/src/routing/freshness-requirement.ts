@@ -4,7 +4,13 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
-import { getLastPrimaryAnswer, raiseReadFloor, recordCommit, recordPrimaryRead, type SessionConsistencyState } from './consistency-state.ts';
+import {
+  getLastPrimaryAnswer,
+  raiseReadFloor,
+  recordCommit,
+  recordPrimaryRead,
+  type SessionConsistencyState,
+} from './consistency-state.ts';
 import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { isProbeAnswered, nextProbeId } from './probes.ts';
 import type { RouterView } from './router-view.ts';

@@ -99,7 +99,8 @@ export interface RouterViewInput extends Pick<RouterView, 'topology' | 'consiste
 export function buildRouterView(input: RouterViewInput): RouterView {
   const { topology, consistencyState, policy } = input;
   const outage = decideOutageRule(input.outage ?? null, topology);
-  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open' && outage.primaryAnswers;
+  const primarySharesReads =
+    policy.readsOnPrimary === 'share' && topology.primary.kind === 'open' && outage.primaryAnswers;
   const primary = primarySharesReads ? input.primary : null;
   const allCandidates = primary ? [...input.replicas, primary] : input.replicas;
   const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;

@@ -1,6 +1,5 @@
 import { describe, expect, it } from 'vitest';
 import {
-  raiseReadFloor,
   chooseServer,
   createReadCandidateForPrimary,
   createRouterConsistencyState,
@@ -12,6 +11,7 @@ import {
   type RouteDecision,
   type RouteRequest,
   type RouterView,
+  raiseReadFloor,
   reconcileReplicaStates,
   recordCommitByOtherWorker,
   recordProbeSent,

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
 import {
-  raiseReadFloor,
   computeFreshnessRequirement,
   createRouterConsistencyState,
   createSessionConsistencyState,
   EVENTUAL_CONSISTENCY,
+  raiseReadFloor,
   recordCommit,
   recordCommitByOtherWorker,
   recordPrimaryPosition,

@@ -292,8 +292,7 @@ export class ScramVerifierStore {
   }
 
   forgetRoles(): void {
-    for (const cache of [this.#derivedVerifiers, this.#rejections, this.seenRoles])
-      cache.clear();
+    for (const cache of [this.#derivedVerifiers, this.#rejections, this.seenRoles]) cache.clear();
   }
 
   end(): void {

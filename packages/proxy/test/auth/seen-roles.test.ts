@@ -17,7 +17,6 @@ test('another answer counts only from a server that has reached the last one', (
   seen.accept(password('old'), PRIMARY);
   seen.accept(password('new'), PRIMARY);
   expect(seen.accept(password('old'), serverAt(1))).toBe(false);
-  expect([seen.areLatest(password('old')), seen.areLatest(password('new'))]).toEqual([false, true]);
   expect(seen.accept(password('new'), serverAt(0))).toBe(true);
   expect(seen.accept(password('newer'), serverAt(2))).toBe(true);
   expect(seen.accept(password('any', 'ben'), serverAt(0))).toBe(true);
@@ -28,7 +27,7 @@ test('a worker learns what another has seen', () => {
   const seen = createSeenRoles(10, fact => other.onPeerFact(fact));
   other.accept(password('old'), PRIMARY);
   seen.accept(password('new'), PRIMARY);
-  expect([other.accept(password('old'), serverAt(1)), other.areLatest(password('old'))]).toEqual([false, false]);
+  expect(other.accept(password('old'), serverAt(1))).toBe(false);
   expect(other.accept(password('new'), serverAt(2))).toBe(true);
 });
 

@@ -1,4 +1,6 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { tryQuery } from '../../../../test/support/logins.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   type ProxyFixture,
@@ -23,6 +25,21 @@ test('G9: a first login waits for a server that can check its password, up to th
       .then(() => fixture.topology.set(open)),
   ]);
   expect((await client.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
+});
+
+test('G16: while no server answers, the password from before the last login does not count', async () => {
+  const { primary, port, topology } = fixture;
+  const impatient = await startExtraProxy(fixture, { holdTimeoutMs: 200 });
+  const logIn = (to: number, password: string) => tryQuery({ port: to, user: 'ada', password });
+  await sql(primary, "CREATE ROLE ada LOGIN PASSWORD 'old'");
+  expect([await logIn(port, 'old'), await logIn(impatient.port, 'old')]).toEqual(['admitted', 'admitted']);
+  await sql(primary, "ALTER ROLE ada PASSWORD 'new'");
+  const open = topology.current();
+  topology.set({ ...open, primary: { kind: 'absent', reason: 'a failover is in progress' } });
+  const logins = Promise.all([logIn(port, 'old'), logIn(port, 'new')]);
+  await logIn(impatient.port, 'old');
+  topology.set(open);
+  expect(await logins).toEqual([expect.stringContaining('password authentication failed'), 'admitted']);
 });
 
 test('G18: the router keeps running when the catalog is polled after its last server has left', async () => {

@@ -24,6 +24,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { SYNCHRONOUS_COMMIT_SQL } from '../requests/commit-settings.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 
 const COMMITTED: CommitStatus = { kind: 'committed' };
@@ -83,12 +84,6 @@ async function queryCommitStatusOnPrimary(
     ? await queryXactStatus(commit.xid, connection)
     : await queryCommitStatusOnSamePrimary(commit, connection, topology);
 }
-
-/**
- * Commits a transaction that writes a WAL record, and so waits for the synchronous standbys. The statement sets
- * synchronous_commit itself, because another client may have changed that setting on the connection.
- */
-const SYNCHRONOUS_COMMIT_SQL = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
 /**
  * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. If the

@@ -311,7 +311,11 @@ export class FreshnessTracker {
     barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
     // A later quorum read covers the same commits, without the WAL that the primary has not sent.
     const { outage, topology } = this.#positions.view;
-    if (outage.floorSource === 'quorum' && barrier.floor !== null && !hasReachedLsnFloor(floor, barrier.floor, topology))
+    if (
+      outage.floorSource === 'quorum' &&
+      barrier.floor !== null &&
+      !hasReachedLsnFloor(floor, barrier.floor, topology)
+    )
       barrier.floor = floor;
     if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#positions.view;
     return withReadBarrier(this.#positions.view, barrier);

@@ -42,8 +42,6 @@ export class OutageTracker {
   readonly #owner: OutageTrackerOwner;
   readonly #readQuorum: () => Promise<QuorumReadResult>;
   readonly #commits: SharedCommitCounter;
-  /** The primary's position after the proxy's first `count` unreplicated commits. */
-  #unreplicated: { readonly count: number; readonly floor: LsnFloor | null } = { count: 0, floor: null };
   #longTimer: NodeJS.Timeout | undefined;
   #isReading = false;
   #isReadWanted = false;
@@ -78,17 +76,6 @@ export class OutageTracker {
       this.#change({ hasServingReplica: true });
   }
 
-  /** See `SharedCommitCounter.unreplicatedCount`. Read this before a probe is sent to the primary. */
-  get unreplicatedCount(): number {
-    return this.#commits.unreplicatedCount;
-  }
-
-  /** Records the primary's answer to a probe before which {@link unreplicatedCount} was `count`. */
-  onPrimaryPosition(count: number, floor: LsnFloor): void {
-    // The counter wraps around.
-    if (((count - this.#unreplicated.count) | 0) > 0) this.#unreplicated = { count, floor };
-  }
-
   /** During an outage, ensures that a quorum read with this probe ID or a later one is made. */
   requestProbe(probeId: number = nextProbeId(this.#owner.probes)): void {
     if (this.outage === null || (this.#isReading && probeId <= this.#lastSentId)) return;
@@ -117,10 +104,10 @@ export class OutageTracker {
   /** A quorum need not have a commit that waited for no standby, so only the primary's position can cover one. */
   #coverUnreplicatedCommits(result: QuorumReadResult): QuorumReadResult {
     if ('obstacle' in result) return result;
-    const { count, floor } = this.#unreplicated;
+    const { count, floor } = this.#commits.covered;
     // An established term has all that has survived of the earlier timelines.
-    const isCovered = floor === null || floor.timeline < result.floor.timeline || floor.lsn <= result.floor.lsn;
-    return isCovered && count === this.unreplicatedCount
+    const isCovered = floor.timeline < result.floor.timeline || floor.lsn <= result.floor.lsn;
+    return isCovered && count === this.#commits.unreplicatedCount
       ? result
       : { obstacle: 'the replicas may lack a commit that waited for no standby' };
   }

@@ -107,6 +107,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   #probeTimer: NodeJS.Timeout | null = null;
   #stopSlowPolls: (() => void) | null = null;
   readonly sharedProbes: SharedProbes | null;
+  readonly commitCounter: SharedCommitCounter;
   #commitsSinceLastRead = 0;
   /** The results of recent probes, indexed by their IDs modulo the length. */
   readonly #probeResults: ProbeResult[] = new Array(KEPT_PROBE_RESULTS);
@@ -133,6 +134,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     { sharedProbes, commitCounter, readQuorum }: PositionSources,
   ) {
     this.sharedProbes = sharedProbes;
+    this.commitCounter = commitCounter;
     this.outages = new OutageTracker(this, readQuorum, commitCounter);
     this.#options = options;
     this.#policy = toReadPolicy(options);
@@ -165,7 +167,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     const { outage, policy } = this.view;
     if (!outage.isReported) return undefined;
     if (outage.floorSource === 'quorum' && this.hasFreshReplica) return { state: 'fresh' };
-    if (outage.floorSource !== 'none') return { state: 'waiting', reason: 'no replica is known to have the last commits' };
+    if (outage.floorSource !== 'none')
+      return { state: 'waiting', reason: 'no replica is known to have the last commits' };
     const hasReplica = pickMostAdvancedReplica(this.view, performance.now()) !== null;
     const isStale = outage.lowersDemands && policy.withoutPrimary === 'stale' && hasReplica;
     return { state: isStale ? 'stale' : 'waiting', reason: this.outages.obstacle };

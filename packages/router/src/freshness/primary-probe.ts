@@ -20,7 +20,7 @@ import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
-import type { OutageTracker } from './outage-tracker.ts';
+import type { SharedCommitCounter } from './shared-commit-counter.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { ReadWaiters } from './read-waiters.ts';
 import { SharedProbes } from './shared-probes.ts';
@@ -53,7 +53,7 @@ export interface PrimaryProberOwner {
   readonly consistencyState: RouterConsistencyState;
   readonly waiters: Pick<ReadWaiters, 'wakeAll'>;
   readonly lag: LagTracker;
-  readonly outages: Pick<OutageTracker, 'unreplicatedCount' | 'onPrimaryPosition'>;
+  readonly commitCounter: Pick<SharedCommitCounter, 'unreplicatedCount' | 'recordCovered'>;
   readonly sharedProbes: SharedProbes | null;
   /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
   readonly lsnToFlush: Lsn | null;
@@ -145,8 +145,8 @@ export class PrimaryProber {
     this.#needsAnotherProbe &&= purpose !== 'floor';
     if (this.#inFlightCount++ === 0) this.#silentSinceMs = performance.now();
     if (!this.#isSilenceCheckDue) this.#checkSilence();
-    const { outages } = this.#owner;
-    const { unreplicatedCount } = outages;
+    const { commitCounter } = this.#owner;
+    const { unreplicatedCount } = commitCounter;
     let isAway = false;
     const positions = await this.#sendProbe(purpose).catch((error: unknown) => {
       isAway = !(error instanceof StatementRefused || this.monitor.isRefused || this.server.refusesPositions);
@@ -154,7 +154,7 @@ export class PrimaryProber {
     });
     this.#inFlightCount -= 1;
     if (this.#inFlightCount > 0) this.#silentSinceMs = performance.now();
-    if (positions !== null) outages.onPrimaryPosition(unreplicatedCount, positions.commitBound);
+    if (positions !== null) commitCounter.recordCovered(unreplicatedCount, positions.commitBound);
     const wasFailing = this.isFailing;
     this.isFailing = positions === null;
     if (isAway !== this.isAway) this.#setAway(isAway);

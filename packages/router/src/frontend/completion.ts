@@ -42,7 +42,8 @@ export function completeRequest(
   state.recordCompletionOn(role);
   const onPrimary = role === 'primary' ? (description ?? describeRequest(request)) : null;
   if (onPrimary === null) freshness.recordReplicaRead(member, state.consistencyState);
-  else if (!onPrimary.isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState, onPrimary.mayWrite || state.transactionHasWritten);
+  else if (!onPrimary.isOnlySetOrShow)
+    freshness.recordPrimaryRead(state.consistencyState, onPrimary.mayWrite || state.transactionHasWritten);
   if (isStandalone) state.applyStandaloneRead(request, completion.failed);
   if (execution === null) return void (stats.totals.sharedReads += 1);
 

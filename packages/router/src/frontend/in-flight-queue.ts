@@ -66,6 +66,8 @@ const isNotice = ({ type }: MessageRange): boolean => type === BackendMessageTyp
 export interface InFlightObserver {
   /** A CommandComplete has arrived, and may reveal a commit. Called before it is forwarded to the client. */
   onCommandComplete(entry: InFlightRequest): void;
+  /** See `CommitSafety.confirm`. */
+  confirmCommit(entry: InFlightRequest, isLast: boolean): 'safe' | 'confirming' | 'in-doubt';
   /**
    * A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the
    * `ClientStream` method that should deliver the notification.
@@ -390,6 +392,9 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       if (this.size === 0) this.#observer.onRetry(this.#takeRetrying(), connection);
       return;
     }
+    const verdict = entry.isConfirmingCommit ? 'safe' : this.#observer.confirmCommit(entry, this.size === 1);
+    if (verdict === 'confirming') return void (entry.isConfirmingCommit = true);
+    if (verdict === 'in-doubt') entry.replacementError = commitNotReplicatedError();
     this.#releaseCommandComplete(entry);
     this.#sendWithheld(entry);
     this.shift();
@@ -458,6 +463,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
         // commit may not be on any standby. Report that warning to the client as an error.
         if (activeEntry !== undefined && isSentByRoutine(chunk.subarray(start, end), 'SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
+        else if (activeEntry?.commit?.hidesWarnings && readErrorFields(chunk, start, end).severity === 'WARNING')
+          return;
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)
           this.#forwardNotice(activeEntry, chunk, start, end);
         return;

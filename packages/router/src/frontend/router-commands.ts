@@ -5,10 +5,10 @@
 // and setting it in another.
 
 import {
-  raiseReadFloor,
   formatConsistencyToken,
   getStandbyClusterSource,
   parseConsistencyToken,
+  raiseReadFloor,
 } from '@understudy/core/routing';
 import type { RouterCommand } from '@understudy/sql';
 import {

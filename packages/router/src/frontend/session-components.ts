@@ -13,6 +13,7 @@ import type { SendContext } from '../requests/send-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { type ClientActivity } from './client-timeouts.ts';
+import type { CommitSafety } from './commit-safety.ts';
 import { EarlyBegin } from './early-begin.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { LocalResponder } from './local-responder.ts';
@@ -39,6 +40,7 @@ export interface AllComponents {
   readonly readCounter: SessionReadCounter;
   readonly snapshots: SnapshotProtection;
   readonly earlyBegin: EarlyBegin;
+  readonly commitSafety: CommitSafety;
   /** A connection is given if the request is about to be written to it. */
   readonly recordRoute: (request: ClientRequest, member: string, reason: RouteReason, on?: BackendConnection) => void;
 }

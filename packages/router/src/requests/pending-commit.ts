@@ -3,6 +3,13 @@
 
 import type { InDoubtCommit, ServerRunId } from '@understudy/core/routing';
 
+/** How far a commit has got when it is acknowledged, if the cluster has a synchronous standby. */
+export type CommitLevel = 'off' | 'local' | 'standby';
+
+/** @param value A value of `synchronous_commit` in lowercase, in any spelling that PostgreSQL accepts. */
+export const parseCommitLevel = (value: string): CommitLevel =>
+  value === 'local' || value === 'remote_write' ? 'local' : /^(?:on|[rty1])/.test(value) ? 'standby' : 'off';
+
 /** A commit that was sent and is not confirmed yet. */
 export interface PendingCommit {
   /**
@@ -18,6 +25,11 @@ export interface PendingCommit {
    * With `before-first-commit`, more follows, so only the absence of the ID tells anything.
    */
   readonly idQueryTiming: 'before-commit' | 'after-statement' | 'before-last-statement' | 'before-first-commit';
+  /** True if the settings of the commit are checked where its ID is queried; see commit-safety.ts. */
+  readonly checksSettings: boolean;
+  /** The results of that check. If the client has hidden warnings, the backend now sends them all the same. */
+  level?: CommitLevel;
+  hidesWarnings?: boolean;
   /** True if COMMIT will run the query of a WITH HOLD cursor. That query may be the transaction's first write. */
   readonly mayWriteAtCommit?: boolean;
   /** The election term and the timeline of the primary to which the commit was sent. */

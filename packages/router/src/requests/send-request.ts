@@ -22,6 +22,7 @@ import { encodeCloseOfStatement, type QueryTextCache } from '../backend/query-te
 import { affectsNameResolution } from '../backend/settings-set.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
 import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
+import { checkCommitSettings } from './commit-settings.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { bindSettingNames, changesNameResolution, isCommit, mayChangeSetting } from './description/statements.ts';
@@ -275,6 +276,7 @@ export const findCommitMessage = ({ messages }: ClientRequest): number =>
 
 /** Has the backend send the transaction's ID before it starts to commit. */
 export function requestCommitId(commit: PendingCommit, connection: BackendConnection): void {
+  if (commit.checksSettings) checkCommitSettings(commit, connection);
   requestTransactionId(connection, 'flush-immediately', xid => void (commit.xid = xid));
 }
 

@@ -60,8 +60,6 @@ export class RequestOutcomeHandler implements InFlightObserver {
   readonly auditor: SessionAuditor;
   /** True if the requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
-  /** True while `synchronous_commit` may have a value that the session's settings do not show. */
-  #mayHaveChangedCommitLevel = false;
   /**
    * Number of connections lost so far. The session loop compares the count before and after a dispatch to detect a
    * loss.
@@ -83,16 +81,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // Any read that the client starts in reaction must see the commit. The implicit commit at Sync comes later.
     if (!mayHaveCommitted(entry, state.transactionHasWritten)) return;
     context.freshness.recordCommit(state.consistencyState);
-    const isUnreplicated = this.#commitLevel !== 'standby' || entry.request.description?.mayChangeCommitLevel;
-    if (isUnreplicated || entry.request.progress.isCanceled) context.freshness.recordUnreplicatedCommit();
+    this.#components.commitSafety.onCommandComplete(entry);
   }
 
-  /** How far the session's commits have got when they are acknowledged. */
-  get #commitLevel(): 'off' | 'local' | 'standby' {
-    const { context, state } = this.#components;
-    const level = this.#mayHaveChangedCommitLevel ? 'off' : state.settings.commitLevel;
-    const hasStandby = context.positions.configuredSettings.values['synchronous_standby_names'];
-    return level === 'standby' && !hasStandby ? 'local' : level;
+  confirmCommit(entry: InFlightRequest, isLast: boolean): 'safe' | 'confirming' | 'in-doubt' {
+    return this.#components.commitSafety.confirm(entry, isLast);
   }
 
   onNotification(): 'forwardNotification' | 'deferNotification' {
@@ -123,8 +116,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
-    this.#mayHaveChangedCommitLevel &&= state.status !== 'I' || state.mayHaveUnauditedState;
-    if (description.callsStatefulCode || description.mayChangeCommitLevel) this.#trackSettingNames(entry, description);
+    this.#components.commitSafety.onResponseComplete(description);
+    if (description.callsStatefulCode) this.#trackSettingNames(entry, description);
     const sideEffects = this.#analyze(entry, description);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
@@ -153,8 +146,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     for (const name of analysis.settingNames) {
       connection.record({ kind: 'settings-defined', names: [name] });
       if (name.includes('.')) state.checkSettingName(name);
-      this.#mayHaveChangedCommitLevel ||= name === 'synchronous_commit';
     }
+    this.#components.commitSafety.recordChanges(analysis.settingNames);
     if (analysis.kind === 'unknown' && isPrimary) {
       if (analysis.lacks === 'text') backends.retire(connection);
       else state.awaitCatalogFor(request, followsOwnDefinition && !entry.failed ? 'after-own-definition' : 'ordinary');
@@ -212,7 +205,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary', sideEffects);
     if (state.applyPrimaryCompletion(entry, status, sideEffects, description)) {
       context.freshness.recordCommit(state.consistencyState);
-      this.#trackAsynchronousCommit(entry);
+      this.#components.commitSafety.onCommit(entry);
     }
     // A library's hooks may make a temporary table during any statement, even one that is only parsed.
     const mayHaveEnded = status === 'I' || description.endsTransaction || entry.hasCommitTag;
@@ -221,36 +214,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     recordLeadingPrimaryRead(state, request);
   }
 
-  #trackAsynchronousCommit(entry: InFlightRequest): void {
-    const { request, connection, failed, statusBefore } = entry;
-    const commit = entry.commit?.idQueryTiming === 'before-first-commit' ? null : entry.commit;
-    const { context, state } = this.#components;
-    const level = this.#commitLevel;
-    // A cancel ends the wait for a standby, and client_min_messages can hide the warning about that.
-    if (level !== 'standby' || request.progress.isCanceled || entry.replacementError !== null)
-      context.freshness.recordUnreplicatedCommit();
-    if (level === 'standby') return;
-    const { hasRollback, mayWrite, mayCommitInternally } = describeRequest(request);
-    const hasCommittedNothing =
-      commit?.xid === null ||
-      (request.statements.length <= 1 &&
-        !mayCommitInternally &&
-        (failed || hasRollback || statusBefore === 'E' || (statusBefore === 'I' && !mayWrite)));
-    if (hasCommittedNothing) return;
-    const transaction = commit?.xid
-      ? { xid: commit.xid, term: commit.term, timeline: commit.timeline, serverRun: connection.serverRunId }
-      : null;
-    const { primaryProbeId: probeId } = state.consistencyState;
-    const isFlushed = level !== 'off' && state.asynchronousCommit?.isFlushed !== false;
-    state.recordAsynchronousCommit({ transaction, term: connection.term, probeId, isFlushed, atMs: performance.now() });
-  }
-
-  /** Follows the settings that the request, or the functions that it can reach, may have set. */
+  /** Follows the custom settings that the functions which the request can reach may have set. */
   #trackSettingNames({ request, connection }: InFlightRequest, description: RequestDescription): void {
     const { catalog, state } = this.#components;
-    const inCode = listSettingsSetByCode(description, catalog.lookup);
-    this.#mayHaveChangedCommitLevel ||= description.mayChangeCommitLevel || inCode.includes('synchronous_commit');
-    const names = inCode.filter(name => name.includes('.'));
+    const names = listSettingsSetByCode(description, catalog.lookup).filter(name => name.includes('.'));
     if (names.length === 0 || request.statements.length === 0) return;
     connection.record({ kind: 'settings-defined', names });
     for (const name of names) if (!state.customSettingNames.has(name)) state.checkSettingName(name);

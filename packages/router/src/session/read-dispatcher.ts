@@ -104,7 +104,10 @@ export class ReadDispatcher {
     // A read that has waited is dispatched again, and must keep its turn on a replica.
     const isFirstDispatch = last === undefined && request.progress.readWait === null;
     const mayMove =
-      isFirstDispatch && request.statements.length === 1 && state.routerSettings.route === 'auto' && outage.primaryAnswers;
+      isFirstDispatch &&
+      request.statements.length === 1 &&
+      state.routerSettings.route === 'auto' &&
+      outage.primaryAnswers;
     const costReason = mayMove ? context.readCosts.takePrimaryTurn(request.texts[0]!, user) : null;
     if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
@@ -191,7 +194,9 @@ export class ReadDispatcher {
       preference: state.routerSettings.route,
       level,
       sessionLevel:
-        context.positions.view.outage.lowersDemands && !snapshots.isHolding ? state.consistencyLevelFor(request) : undefined,
+        context.positions.view.outage.lowersDemands && !snapshots.isHolding
+          ? state.consistencyLevelFor(request)
+          : undefined,
       waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
       role: backends.user.identity.user,

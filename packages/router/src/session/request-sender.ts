@@ -15,6 +15,7 @@ import type { AllComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { openTransaction } from '../frontend/transaction-opening.ts';
 import { type ClientRequest, freeSentMessagesOfOversizedBatch } from '../requests/client-request.ts';
+import { checkCommitSettings } from '../requests/commit-settings.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames } from '../requests/description/statements.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
@@ -81,6 +82,7 @@ export class RequestSender {
       expectsCancels:
         context.topologyTracker.topology.exportObstacle === 'no-standby-feedback' &&
         this.#components.snapshots.mayDivert,
+      checksCommitSettings: plan.commitTracking !== null && this.#components.commitSafety.needsCheck(plan.description),
     });
     const newRead = pendingRead === null ? speculativeRead : null;
     if (step.kind === 'await') return 'blocked';
@@ -96,6 +98,8 @@ export class RequestSender {
     if (commit !== null) requestAddressAndServerRunId(connection);
     if (step.queriesId && commit !== null) requestCommitId(commit, connection);
     else if (step.queriesId) requestTransactionId(connection, 'with-next-response', state.transaction!.awaitId());
+    else if (commit?.idQueryTiming === 'before-commit' && commit.checksSettings)
+      checkCommitSettings(commit, connection);
     if (plan.description.readsStatementStatistics) noticeStatisticsOfOneServer(this.#components, request, connection);
     const preamble = this.#preamble.finish(connection);
     const entry = createInFlightRequest(request, connection, reason, step, preamble, performance.now());
@@ -208,14 +212,15 @@ export class RequestSender {
         entry.reason,
         freeSentMessagesOfOversizedBatch(request, this.#components.context.options.maxRetainedBytes),
       );
-    const { context, state, inFlight } = this.#components;
+    const { context, state, inFlight, commitSafety } = this.#components;
     const isTracked =
       request.complete &&
       entry.connection.role === 'primary' &&
       entry.connection.term === context.topologyTracker.topology.term &&
       inFlight.size === 1;
     const timing = isTracked ? chooseBatchTracking(request, entry.statusBefore, state) : null;
-    inFlight.extendLast(timing && createPendingCommit(timing, state, context.topologyTracker.topology));
+    const checksSettings = timing !== null && commitSafety.needsCheck(describeRequest(request));
+    inFlight.extendLast(timing && createPendingCommit(timing, state, context.topologyTracker.topology, checksSettings));
     if (this.#mayReadOtherSequenceValues(request, entry.connection)) {
       // In a failed transaction the DISCARD fails too, and the backend then skips to a Sync, which a Query lacks.
       if (!entry.hasCompletedStatement && request.messages.at(-1)?.type === FrontendMessageType.query) {

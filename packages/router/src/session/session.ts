@@ -21,6 +21,7 @@ import {
 } from '../errors.ts';
 import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
+import { CommitSafety } from '../frontend/commit-safety.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
 import { MIN_GARBAGE_BYTES } from '../frontend/garbage-collector.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
@@ -157,6 +158,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       inFlight,
       backends,
       earlyBegin: new EarlyBegin({ context, catalog, state, backends }),
+      commitSafety: new CommitSafety({ context, catalog, state }),
       responder: new LocalResponder(context, state, client, user, this),
       readCounter: new SessionReadCounter(context.stats, state, user),
       snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),

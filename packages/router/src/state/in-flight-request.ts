@@ -91,6 +91,8 @@ export interface InFlightRequest {
   readonly withholdsRows: boolean;
   /** True if the request follows statements of the router that may fail; see backend/preamble.ts. */
   readonly hasPreamble: boolean;
+  /** True once the router has sent a commit of its own behind the request's; see `CommitSafety.confirm`. */
+  readonly isConfirmingCommit: boolean;
   /** True if the response contains PortalSuspended. */
   readonly wasSuspended: boolean;
   /**
@@ -148,6 +150,7 @@ export function createInFlightRequest(
     withholdsRows,
     leadingPortal,
     hasPreamble,
+    isConfirmingCommit: false,
     wasSuspended: false,
     commit,
   };

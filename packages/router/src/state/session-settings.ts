@@ -12,6 +12,7 @@ import {
   ROLE_OID_SQL,
   SettingValueMap,
 } from '../backend/settings-set.ts';
+import { type CommitLevel, parseCommitLevel } from '../requests/pending-commit.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const SESSION_CHARACTERISTICS = [
@@ -64,8 +65,8 @@ export class SessionSettings {
   isReadOnlyByDefault = false;
   /** True if a server ends a statement that runs or waits too long. */
   hasTimeout = false;
-  /** How far a commit has got when it is acknowledged, if the cluster has a synchronous standby. */
-  commitLevel: 'off' | 'local' | 'standby' = 'standby';
+  commitLevel: CommitLevel = 'standby';
+  hidesWarnings = false;
   /** True if the client receives the server's log messages, which would show how the router rewrites its messages. */
   receivesLogMessages = false;
   /** False if a replica would refuse `current`, or the router's own queries once `current` is applied. */
@@ -94,9 +95,8 @@ export class SessionSettings {
     // The spellings are those of parse_bool in src/backend/utils/adt/bool.c.
     this.isReadOnlyByDefault = /^(?:on|[ty1])/.test(this.getEffectiveValue('default_transaction_read_only') ?? '');
     this.hasTimeout = TIMEOUT_NAMES.some(name => Number.parseFloat(this.getEffectiveValue(name) ?? '') > 0);
-    const level = this.getEffectiveValue('synchronous_commit') ?? 'on';
-    this.commitLevel =
-      level === 'local' || level === 'remote_write' ? 'local' : /^(?:on|[rty1])/.test(level) ? 'standby' : 'off';
+    this.commitLevel = parseCommitLevel(this.getEffectiveValue('synchronous_commit') ?? 'on');
+    this.hidesWarnings = this.getEffectiveValue('client_min_messages') === 'error';
     this.receivesLogMessages = /^(?:log|debug)/.test(this.getEffectiveValue('client_min_messages') ?? '');
     const isolation = this.current.values.get('default_transaction_isolation');
     this.canApplyOnReplica = this.#refusedByReplica !== this.current && isolation?.toLowerCase() !== 'serializable';

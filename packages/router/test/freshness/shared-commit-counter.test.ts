@@ -22,3 +22,12 @@ test('a new worker ignores earlier commits, since its first read probes the prim
   new SharedCommitCounter(memory).increment();
   expect(new SharedCommitCounter(memory).checkForOtherWorkerCommits()).toBe(false);
 });
+
+test("one worker's probe covers the unreplicated commits for all, and an older answer does not replace it", () => {
+  const memory = SharedCommitCounter.allocateMemory();
+  const [first, second, third] = [1, 2, 3].map(() => new SharedCommitCounter(memory));
+  const floor = { timeline: 3, lsn: 0x8000_0001_f000_0002n };
+  first!.recordCovered(2, floor);
+  second!.recordCovered(1, { timeline: 3, lsn: 1n });
+  expect([first, second, third].map(each => each!.covered)).toEqual(Array(3).fill({ count: 2, floor }));
+});

@@ -2,7 +2,7 @@
 
 import { FEATURES, requireFeatures, toFailoverConfig } from '@understudy/core/cluster';
 import { parseAddress } from '@understudy/core/routing';
-import { ensureIgnoredByGit, sleep } from '@understudy/os';
+import { ensureIgnoredByGit, sleep, succeeds } from '@understudy/os';
 import { EtcdStore } from '@understudy/store/etcd';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
@@ -20,11 +20,10 @@ import { HEARTBEATS_TOPIC, isReportDue, ROUTERS_TOPIC, RouterRegistry, type Rout
 import type { RouterService } from './router-service.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
 
-/**
- * How often the router publishes its report or heartbeat. Each response confirms that the router's copy of the
- * cluster state is current, so the reports go on while clients drain.
- */
+/** How often the router publishes its report or heartbeat. */
 const REPORT_INTERVAL_MS = 250;
+/** How often the router's view is confirmed within its lifetime, and how many confirmations may be in flight. */
+const CONFIRMATIONS_PER_TTL = 4;
 
 /** Resolves to null if the proxy is stopped while it waits for etcd. Throws UnderstudyError. */
 export async function openClusterSource(config: ServiceSettings, context: ProxyContext): Promise<ProxySource | null> {
@@ -78,8 +77,6 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
         log.warn(`Proxy ${name} serves only while the last known primary commits, because etcd fails: ${message}`);
       lastProblem = store.contact.problem;
     }
-    if (Number.isFinite(store.syncedAtMs))
-      router.process.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
   };
   // Without clients, a stop may be over before the next report.
   defer(() => lastProblem === null && publishReport());
@@ -88,6 +85,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     router = started;
     const routers = new RouterRegistry();
     const stopWatchers = [
+      startConfirmingView(store, started, viewTtlMs),
       secrets.watch(log, () => void started.reload('file')),
       store.watchTopicMessages(message => {
         if (message.topic !== ROUTERS_TOPIC) return;
@@ -134,6 +132,24 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     },
     run,
   };
+}
+
+/**
+ * Tells the router whenever its copy of the state has proved current. A read does that, because it waits for no disk
+ * and no single etcd node. Returns a function that ends the confirmations.
+ */
+function startConfirmingView(store: EtcdStore, router: RouterService, ttlMs: number): () => void {
+  let inFlight = 0;
+  const confirm = async (): Promise<void> => {
+    if (inFlight === CONFIRMATIONS_PER_TTL) return;
+    inFlight += 1;
+    const sentAtMs = performance.now();
+    if (await succeeds(store.catchUp())) router.process.confirmClusterStateCurrent(performance.now() - sentAtMs);
+    inFlight -= 1;
+  };
+  void confirm();
+  const timer = setInterval(() => void confirm(), ttlMs / CONFIRMATIONS_PER_TTL);
+  return () => clearInterval(timer);
 }
 
 async function openStore(config: ServiceSettings, context: ProxyContext): Promise<EtcdStore | null> {

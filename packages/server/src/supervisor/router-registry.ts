@@ -11,7 +11,7 @@ import { type CheckedRouterReport, parseRouterHeartbeat, parseRouterReport } fro
 
 /** The notice topic under which routers publish their reports. */
 export const ROUTERS_TOPIC = 'routers';
-/** The topic of the small, frequent messages by which a router confirms its copy of the state. */
+/** The topic of the small, frequent messages by which a router shows that it runs. */
 export const HEARTBEATS_TOPIC = 'heartbeats';
 /**
  * The notice topic under which each machine publishes its events, so that every member can add them to its own event

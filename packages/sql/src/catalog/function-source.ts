@@ -54,7 +54,7 @@ export interface FunctionSourceAnalysis {
   readonly operators: ReadonlySet<string>;
   /** The custom settings that the function sets for the session. */
   readonly customSettingNames: ReadonlySet<string>;
-  /** All settings that the function sets by name, even if only for the call or the transaction. */
+  /** All settings that the function sets, even if only for the call or the transaction. May have `ANY_SETTING`. */
   readonly settingNames: ReadonlySet<string>;
   /** The settings that the function resets to their login values. `all` stands for any setting. */
   readonly resetSettingNames: ReadonlySet<string>;
@@ -88,6 +88,11 @@ export interface FunctionSourceAnalysis {
   /** The value of the function's clause `SET search_path`, or null if it has none. */
   readonly searchPath: string | null;
 }
+
+/** Stands for a setting whose name is computed. */
+export const ANY_SETTING = '*';
+/** The settings that decide whether a commit waits for standbys, and whether a client learns that it has not. */
+export const COMMIT_SETTINGS: readonly string[] = ['synchronous_commit', 'client_min_messages'];
 
 /** The language matters because `SELECT … INTO` assigns a variable in PL/pgSQL but creates a table in SQL. */
 export type SourceLanguage = 'sql' | 'plpgsql';
@@ -259,7 +264,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     this.changesParseContext ||= name === null || isParserSetting(name);
     this.mayCacheUnshareablePlans ||= name !== null && isRoleSetting(name);
     if (name === 'seed') this.#recordSessionSet(name);
-    if (name !== null) this.settingNames.add(name);
+    this.settingNames.add(name ?? ANY_SETTING);
     // The name of a custom setting stays defined after a SET clause, too.
     if (name?.includes('.')) this.#recordTransactionSideEffect();
   }
@@ -303,6 +308,8 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const tokens = this.#tokenize(text);
     const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
     this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens, 'fragment', this.#budget));
+    if (/\bset\b/i.test(text))
+      for (const name of COMMIT_SETTINGS) if (text.toLowerCase().includes(name)) this.settingNames.add(name);
     // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed
     // in full here.
     if (end !== -1) this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql', this.#budget));

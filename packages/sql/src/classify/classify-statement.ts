@@ -3,7 +3,7 @@
 
 import type { TransactionStmtKind } from '@pgsql/types';
 import type { CatalogLookup } from '../catalog/database-facts.ts';
-import { analyzeFunctionSource } from '../catalog/function-source.ts';
+import { analyzeFunctionSource, COMMIT_SETTINGS } from '../catalog/function-source.ts';
 import { type CatalogChange, describeStatement, type StatementFact, type UnparsedType } from '../statement/facts.ts';
 import type { SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
 import { type ClassificationReasonCode, toReason } from '../statement/reasons.ts';
@@ -340,7 +340,7 @@ function classifyDoBlock(fields: NodeFields['DoStmt'], { context: { facts } }: I
     facts.getSideEffectsOfHelperCall({ schema: null, name }) === null ? [] : settings,
   );
   const effects = [...settingNames, ...throughHelpers]
-    .filter(name => name.includes('.') || name === 'synchronous_commit')
+    .filter(name => name.includes('.') || COMMIT_SETTINGS.includes(name))
     .map(
       (name): SessionEffect => ({
         kind: 'set-config',

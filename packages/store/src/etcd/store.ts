@@ -89,7 +89,6 @@ export class EtcdStore implements Store {
   #stream: EtcdStream | null = null;
   #queuedBroadcasts: unknown[] = [];
   #endpointsRefreshedAtMs = Number.NEGATIVE_INFINITY;
-  #syncedAtMs = Number.NEGATIVE_INFINITY;
   #receivedAtMs = Number.NEGATIVE_INFINITY;
   /** When the first write was sent that no successful write has followed. Infinite if there is none. */
   #unconfirmedSinceMs = Number.POSITIVE_INFINITY;
@@ -172,14 +171,6 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.state!;
   }
 
-  /**
-   * The send time (monotonic clock) of this process's latest write that has come back through the watch. This process
-   * has received everything that any process stored before that time.
-   */
-  get syncedAtMs(): number {
-    return this.#syncedAtMs;
-  }
-
   /** How long etcd has sent nothing or confirmed no write, and the cause in case that is too long. */
   get contact(): { readonly sinceContactMs: number; readonly problem: EtcdProblem } {
     return {
@@ -215,6 +206,19 @@ export class EtcdStore implements Store {
     if (!versioned) throw new Error('the state of the cluster is gone from the store');
     this.#keyCache.cache.applyState(versioned);
     return versioned;
+  }
+
+  /**
+   * Resolves once `current` has every change from before the call. Unlike {@link read}, this transfers the state only if
+   * the watch has not delivered it. Rejects as `read` does, and if etcd has an older state.
+   */
+  async catchUp(): Promise<void> {
+    const { revision } = this.current;
+    const body = { key: toBase64(this.#stateKey), keys_only: true };
+    const { kvs } = await this.#gateway.read<RangeResponse>('kv/range', body);
+    this.#requireNoRollback();
+    if (Number(kvs?.[0]?.mod_revision) === revision) return;
+    if ((await this.read()).revision < revision) throw new EtcdError('refused', 'etcd has an older state');
   }
 
   async compareAndSwap(expectedRevision: number, nextState: ClusterState): Promise<CompareAndSwapResult> {
@@ -334,7 +338,6 @@ export class EtcdStore implements Store {
     this.#unconfirmedSinceMs = Number.POSITIVE_INFINITY;
     this.#writeProblem = 'unreachable';
     this.#keyCache.dropExpiredReports();
-    this.#syncedAtMs = Math.max(this.#syncedAtMs, sentAtMs);
     if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINT_REFRESH_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
   }
 

@@ -83,7 +83,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const { state } = store.current;
     await putAsOtherBuild('state', { state: { ...state, durability: { ...state.durability, mode: 'later' } } });
     await expect(store.publishReport(makeReport('n1'))).rejects.toThrow('durability.mode');
-    expect([store.contact.problem, store.syncedAtMs]).toEqual(['unreadable', Number.NEGATIVE_INFINITY]);
+    expect(store.contact.problem).toBe('unreadable');
+    await expect(store.catchUp()).rejects.toThrow('durability.mode');
     await expect(open()).rejects.toMatchObject({ code: 'format-unknown' });
     await putAsOtherBuild('state', { state: { ...state, later: 1 } });
     await vi.waitFor(() => store.publishReport(makeReport('n1')), 60_000);
@@ -176,6 +177,20 @@ describe.runIf(has('etcd'))('the etcd store', () => {
       'an update from the other store',
       () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.current.revision,
     );
+  });
+
+  test('a store that has caught up has every earlier change, and one that has lost etcd does not catch up', async () => {
+    useNewPrefix();
+    const [writer, reader] = [await open(), await open()];
+    await reader.catchUp();
+    for (const name of ['a', 'b', 'c']) {
+      await writer.compareAndSwap(writer.current.revision, { ...writer.current.state, name });
+      await reader.catchUp();
+      expect(reader.current.state.name).toBe(name);
+    }
+    const lost = await EtcdStore.resume(options({ endpoints: ['http://127.0.0.1:1'] }), writer.current.state, []);
+    onTestFinished(() => lost.close());
+    await expect(lost.catchUp()).rejects.toThrow();
   });
 
   test('a report resolves only after all earlier reports have been received', async () => {

@@ -53,9 +53,9 @@ describe('an election', () => {
 });
 
 it.each([
-  [500, 850],
-  [8000, 850],
-  [60_000, 6000],
+  [500, 500],
+  [8000, 500],
+  [32_000, 2000],
 ])('a lease of %i ms gives a view a lifetime of %i ms', (leaseMs, lifetimeMs) => {
   expect(toFailoverConfig({ ...DEFAULT_SETTINGS.failover, leaseMs }).viewLifetimeMs).toBe(lifetimeMs);
 });

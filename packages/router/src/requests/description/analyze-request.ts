@@ -3,6 +3,7 @@
 
 import { routeReason } from '@understudy/core/routing';
 import {
+  COMMIT_SETTINGS,
   findSetupServer,
   getModesIfOnlySetTransaction,
   getSoleTransactionControl,
@@ -97,7 +98,14 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     ),
     signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
     updatesExtension: request.statements.some(({ facts }) => facts.has('updates-extension')),
-    mayChangeCommitLevel: boundEffects.some(each => mayChangeSetting(each, name => name === 'synchronous_commit')),
+    changedCommitSettings: COMMIT_SETTINGS.filter(setting =>
+      boundEffects.some(each => mayChangeSetting(each, name => name === setting)),
+    ),
+    mayChangeAnySetting:
+      sideEffects !== 'nothing' ||
+      callsStatefulCode ||
+      effects.some(({ kind }) => kind === 'execute') ||
+      statements.some(({ type }) => type === 'do-block'),
     explicitLocks: findExplicitLocks(request),
     readsStatementStatistics: statements.some(({ facts }) => facts.has('reads-statement-statistics')),
     unresolvedNames: queries.flatMap(listUnresolvedNames),

@@ -73,12 +73,13 @@ export function createPendingCommit(
   idQueryTiming: PendingCommit['idQueryTiming'],
   { transaction, pins }: SessionState,
   { term, primary }: Topology,
+  checksSettings: boolean,
 ): PendingCommit | null {
   if (primary.kind === 'absent') return null;
   const isExplicit = idQueryTiming === 'before-commit';
   const xid = (isExplicit && transaction?.place.kind === 'on-primary' && transaction.place.id) || undefined;
   const mayWriteAtCommit = idQueryTiming !== 'after-statement' && pins.has('cursors with hold');
-  return { xid, idQueryTiming, term, timeline: primary.server.timeline, mayWriteAtCommit };
+  return { xid, idQueryTiming, term, timeline: primary.server.timeline, mayWriteAtCommit, checksSettings };
 }
 
 /** Returns true for a simple Query whose client cannot notice a conversion to the extended protocol. */

@@ -23,6 +23,8 @@ export interface SendFacts {
   readonly topology: Topology;
   /** True if any VACUUM may cancel a read on a replica, and the primary may take it instead. */
   readonly expectsCancels?: boolean;
+  /** See `CommitSafety.needsCheck`. */
+  readonly checksCommitSettings?: boolean;
 }
 
 /** After any step but `send`, the request is planned again. */
@@ -91,7 +93,9 @@ export function planSend(
     (statusBefore === 'I' && followsCommit);
   const tracking = isReplica || isStandalone || !isStatusCertain ? null : plan.commitTracking;
   const commit =
-    tracking === null || tracking === 'after-write' ? null : createPendingCommit(tracking, state, topology);
+    tracking === null || tracking === 'after-write'
+      ? null
+      : createPendingCommit(tracking, state, topology, facts.checksCommitSettings === true);
   // The transactions of a standby cluster never move to a primary.
   const mayLeavePortal =
     leadingRead === 'limited' && statusBefore !== 'I' && getStandbyClusterSource(topology) === null;

@@ -163,7 +163,9 @@ function failsOnReplicaInstead(
   context: RouteContext,
 ): boolean {
   if (!context.outage.avoidsPrimary || request.usedStaleCatalog) return false;
-  return isSyntacticallyRead && request.statements.length <= 1 && queries.every(each => namesMissingObject(each, context));
+  return (
+    isSyntacticallyRead && request.statements.length <= 1 && queries.every(each => namesMissingObject(each, context))
+  );
 }
 
 function namesMissingObject({ unknownRelations, unknownFunctions }: ParsedQuery, context: RouteContext): boolean {
@@ -182,7 +184,8 @@ function routeSessionSetup(
   const server = description.setupServer;
   if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
   // The next statement probably runs where the last one did. A replica would first need the primary's position.
-  if (state.hasJustUsedPrimary && !context.outage.avoidsPrimary && getSoleCustomSettingName(request) !== null) return null;
+  if (state.hasJustUsedPrimary && !context.outage.avoidsPrimary && getSoleCustomSettingName(request) !== null)
+    return null;
   // If an earlier read were retried, the response to this request would be discarded, but not its effect.
   if (context.hasInFlight) return { kind: 'await' };
   if (request.usedStaleCatalog) return null;
