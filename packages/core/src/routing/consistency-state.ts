@@ -60,8 +60,8 @@ export interface SessionConsistencyState {
   /** The part of `floor` that covers what the session has read. A quorum read cannot replace this part. */
   readFloor: LsnFloor;
   /**
-   * ID of the first probe after the session's last read on the primary, or 0 once `readFloor` covers that read. The read
-   * may have shown another client's commit that waited for no standby, so only the primary can answer this probe.
+   * ID of the first probe after the session's last read on the primary, or 0 once `readFloor` covers that read. The
+   * read may have shown another client's commit that waited for no standby, so only the primary can answer this probe.
    */
   readProbeId: number;
   /**

@@ -20,9 +20,9 @@ import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
-import type { SharedCommitCounter } from './shared-commit-counter.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { ReadWaiters } from './read-waiters.ts';
+import type { SharedCommitCounter } from './shared-commit-counter.ts';
 import { SharedProbes } from './shared-probes.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 

@@ -1,24 +1,30 @@
 // Finds out whether a session's commit has waited for the synchronous standbys before the client is told of it.
 //
-// Two settings matter. `synchronous_commit` says whether the backend waits. A cancel ends that wait with only a warning,
-// which `client_min_messages` can hide (SyncRepWaitForLSN in syncrep.c). Code may change both until the very commit.
-// The router therefore checks them on the backend where it can put a query before the commit (`PendingCommit`), and
-// otherwise judges by the code that the transaction has reached.
+// Two settings matter. `synchronous_commit` says whether the backend waits. A cancel ends that wait with only a
+// warning, which `client_min_messages` can hide (SyncRepWaitForLSN in syncrep.c). Code may change both until the very
+// commit. The router therefore checks them on the backend where it can put a query before the commit (`PendingCommit`),
+// and otherwise judges by the code that the transaction has reached.
 
 import { performance } from 'node:perf_hooks';
 import { recordReplicatedCommit } from '@understudy/core/routing';
 import { ANY_SETTING, COMMIT_SETTINGS } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
 import { InternalStatement } from '../backend/internal-statement.ts';
+import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { SYNCHRONOUS_COMMIT_SQL } from '../requests/commit-settings.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import type { RequestDescription } from '../requests/description/request-description.ts';
 import type { CommitLevel } from '../requests/pending-commit.ts';
 import { listSettingsSetByCode } from '../requests/send-request.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
-import type { SessionComponents } from './session-components.ts';
+import type { SessionState } from '../state/session-state.ts';
+import type { SessionContext } from './session-context.ts';
 
-type Components = SessionComponents<'context' | 'catalog' | 'state'>;
+interface Components {
+  readonly context: SessionContext;
+  readonly catalog: CatalogCache;
+  readonly state: SessionState;
+}
 
 const SYNCHRONOUS_COMMIT = new InternalStatement('synchronous_commit', SYNCHRONOUS_COMMIT_SQL);
 

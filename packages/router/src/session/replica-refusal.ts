@@ -24,8 +24,8 @@ export const isErrorOfReadOnlyTransaction = ({ code, others }: ErrorFields): boo
   ['34000', 'XX000', '53200', '53400'].includes(code) || others?.get(ROUTINE_FIELD) === 'PreventCommandIfReadOnly';
 
 /**
- * Returns true if a server with the same catalog would reject the statement too: it has failed in parse analysis, or its
- * result type has changed. Hot standby refuses features with the same SQLSTATE.
+ * Returns true if a server with the same catalog would reject the statement too: it has failed in parse analysis, or
+ * its result type has changed. Hot standby refuses features with the same SQLSTATE.
  */
 export const isFaultOfStatement = ({ code, others }: ErrorFields): boolean =>
   code === '0A000' && (others?.has(POSITION_FIELD) || others?.get(ROUTINE_FIELD) === 'RevalidateCachedQuery');

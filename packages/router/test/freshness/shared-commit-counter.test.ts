@@ -29,5 +29,5 @@ test("one worker's probe covers the unreplicated commits for all, and an older a
   const floor = { timeline: 3, lsn: 0x8000_0001_f000_0002n };
   first!.recordCovered(2, floor);
   second!.recordCovered(1, { timeline: 3, lsn: 1n });
-  expect([first, second, third].map(each => each!.covered)).toEqual(Array(3).fill({ count: 2, floor }));
+  for (const each of [first, second, third]) expect(each!.covered).toEqual({ count: 2, floor });
 });

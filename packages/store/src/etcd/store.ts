@@ -209,8 +209,8 @@ export class EtcdStore implements Store {
   }
 
   /**
-   * Resolves once `current` has every change from before the call. Unlike {@link read}, this transfers the state only if
-   * the watch has not delivered it. Rejects as `read` does, and if etcd has an older state.
+   * Resolves once `current` has every change from before the call. Unlike {@link read}, this transfers the state only
+   * if the watch has not delivered it. Rejects as `read` does, and if etcd has an older state.
    */
   async catchUp(): Promise<void> {
     const { revision } = this.current;

@@ -23,7 +23,8 @@
 //
 // This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more
 // votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. Such
-// an election waits for the old primary's lease to expire, and records how much WAL was lost.
+// an election waits for the old primary's lease to expire, and records how much WAL was lost. Keeping reads
+// from the old primary depends on clocks too (`view-expiry.ts`).
 
 import type { ClusterState, MemberId, MemberSpec, QuorumRule, TermRecord, WalPosition } from '../../cluster/index.ts';
 import {

@@ -34,7 +34,9 @@ export function mayOldPrimaryServeReads(
   return oldVotes.length < votes.length && !hasElectionQuorum(rule, getVoterIds(oldVotes));
 }
 
-/** After its promise, a member does not start as the primary of an older term. An earlier start may still be running. */
+/**
+ * After its promise, a member does not start as the primary of an older term. An earlier start may still be running.
+ */
 function hasStoppedForGood(report: MemberReport | null, term: number): boolean {
   if (report?.promisedTerm !== term) return false;
   const { kind } = report.server;

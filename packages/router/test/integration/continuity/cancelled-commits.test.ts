@@ -40,7 +40,9 @@ const withParameter = (text: string): Statement => ({ text, values: [1] });
 /** Runs the statements, cancels the wait of the last one until it ends, and returns its SQLSTATE. */
 async function cancelCommit(statements: readonly Statement[], by: 'client' | 'server'): Promise<string> {
   const client = await connectClient(fixture);
-  const [{ pid }] = (await sql(fixture.primary, 'SELECT pid FROM pg_stat_replication')) as [{ pid: string }];
+  const [{ pid }] = (await sql(fixture.primary, "SELECT pid FROM pg_stat_replication WHERE sync_state = 'quorum'")) as [
+    { pid: string },
+  ];
   for (const statement of statements.slice(0, -1)) await client.query(statement as string);
   process.kill(Number(pid), 'SIGSTOP');
   onTestFinished(() => void process.kill(Number(pid), 'SIGCONT'));

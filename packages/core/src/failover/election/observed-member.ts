@@ -1,8 +1,8 @@
 // Updates an agent's record of a member when a report from that member arrives.
 
 import type { MemberReport } from '../../cluster/index.ts';
-import { getVoteFromReport } from '../election/votes.ts';
-import type { ObservedMember } from './view.ts';
+import type { ObservedMember } from '../model/view.ts';
+import { getVoteFromReport } from './votes.ts';
 
 /** The timing of the receiving agent's connection to the store. */
 export interface StoreConnectionTiming {
