@@ -45,7 +45,7 @@ const DATABASES_SQL = `SELECT oid, datname AS name, datallowconn AS is_open FROM
 const REQUESTED_DATABASES_SQL = `SELECT DISTINCT objid AS oid FROM pg_locks
   WHERE locktype = 'advisory' AND classid = ${SEQUENCE_REQUEST_LOCK_CLASS} AND objsubid = 2`;
 
-const BACKEND_LIMITS_SQL = `SELECT ${BACKEND_LIMITS.map(name => `current_setting('${name}') AS ${name}`).join()}`;
+const START_SQL = `${XID_BOUNDARY_SQL}, ${BACKEND_LIMITS.map(name => `current_setting('${name}') AS ${name}`).join()}`;
 
 /**
  * Begins a transaction and returns its ID. The commit waits for the local disk, so that finished work survives a crash.
@@ -100,6 +100,8 @@ const buildBatchQuery = (afterOid: string, scope: SequenceAdvanceScope): string 
       WHEN nextval(seqrelid) IS NOT NULL THEN pg_sequence_last_value(seqrelid)
     END AS last_value
   FROM batch ORDER BY seqrelid`;
+
+const WARM_UP_SQL = `SET LOCAL lock_timeout = 1; SET LOCAL jit = off; EXPLAIN ${buildBatchQuery('0', 'all')}`;
 
 function planSkip(row: Row, records: number): SequenceSkip {
   if (row['last_value'] === null) return { kind: 'none', isComplete: false };
@@ -221,8 +223,9 @@ export async function advanceSequences(
     await sessions.openEarly();
     await promotion;
     await sessions.use(null, async query => {
-      options.observer?.onStart(BigInt(getFirstRow(await query(XID_BOUNDARY_SQL))['xid']!));
-      const records = options.scope === 'all' ? countSkippedRecords(getFirstRow(await query(BACKEND_LIMITS_SQL))) : 1;
+      const start = getFirstRow(await query(START_SQL));
+      options.observer?.onStart(BigInt(start['xid']!));
+      const records = options.scope === 'all' ? countSkippedRecords(start) : 1;
       await visitDatabases(query, database => advance(database, records), awaitStandbys, options);
     });
     // A server that is shutting down ends its walsenders last, but refuses logins at once.
@@ -345,10 +348,19 @@ class Sessions {
     this.#options = options;
   }
 
-  /** Begins the first logins, so that they overlap with the promotion. Ignores failures. */
+  /**
+   * Begins the first logins, so that they overlap with the promotion. The same goes for filling a new backend's catalog
+   * caches, which takes longer than the work itself. Ignores failures.
+   */
   async openEarly(): Promise<void> {
     const open = (database: Row | null): Promise<ReusableConnection | null> => {
-      const opening = this.#open(database).catch(() => null);
+      const opening = this.#open(database).then(
+        async connection => {
+          if (database !== null) await this.#query(connection, WARM_UP_SQL).catch(() => undefined);
+          return connection;
+        },
+        () => null,
+      );
       this.#early.set(database?.oid, opening);
       return opening;
     };
