@@ -32,6 +32,17 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('settings on several machines',
     expect((await machines.command(2, 'config', 'get', 'consistency')).stdout).toMatch(/p1 +session +config set/);
   });
 
+  test('G11: ALTER SYSTEM does not succeed while the primary cannot store the change', async () => {
+    const address = machines.addressOf((await machines.whenHealthy()).primary!);
+    const alter = () => query(0, "alter system set work_mem = '9MB'");
+    machines.network.cut(address, machines.etcd);
+    await expect(alter()).rejects.toMatchObject({ code: '08007' });
+    machines.network.heal(address);
+    await machines.whenHealthy();
+    await alter();
+    await until('the stored value', async () => (await machines.settings(0)).cluster['work_mem'] === '9MB');
+  }, 120_000);
+
   test("G19: every member reports a member's file that disagrees, and `config set` applies it", async () => {
     const file = join(machines.network.directory, 'machines', machines.members[2]!, 'member.yaml');
     appendFileSync(file, 'whenAlone: block\npriority: 5\n');
