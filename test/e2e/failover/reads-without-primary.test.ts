@@ -225,6 +225,7 @@ describe('while the primary is frozen', () => {
     const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
     for (const replica of replicas) await replica.query('SELECT pg_wal_replay_pause()');
     await write(client);
+    await waitForProbe(client);
     await freezeWalSenders(direct);
     const called = client.query('/* understudy:replica */ SELECT record_call()');
     const waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";

@@ -178,8 +178,9 @@ export const getLastPrimaryAnswer = (router: RouterConsistencyState): PrimaryAns
 
 /** Records that a replica has replayed the WAL up to `position`. */
 export function recordReplayedPosition(router: RouterConsistencyState, position: LsnFloor, topology: Topology): void {
-  const index = router.pendingAnswers.findLastIndex(({ floor }) => hasReachedLsnFloor(position, floor, topology));
-  if (index >= 0) router.replayedAnswer = router.pendingAnswers.splice(0, index + 1).at(-1)!;
+  const answers = router.pendingAnswers;
+  while (answers.length > 0 && hasReachedLsnFloor(position, answers[0]!.floor, topology))
+    router.replayedAnswer = answers.shift()!;
 }
 
 /**

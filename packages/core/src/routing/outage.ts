@@ -50,9 +50,7 @@ export function decideOutageRule(outage: PrimaryOutage | null, topology: Topolog
     avoidsPrimary: hasServingReplica,
     lowersDemands: isLong,
     runsSnapshotsOnReplica: isLong && isAbsent,
-    lacksFloor:
-      getStandbyClusterSource(topology) !== null ||
-      (quorum === 'missing' && (isLong || isAbsent || topology.isStale === true)),
+    lacksFloor: getStandbyClusterSource(topology) !== null || (quorum === 'missing' && isLong),
     isReported: isLong || isAbsent,
   };
 }

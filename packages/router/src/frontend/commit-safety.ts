@@ -12,7 +12,7 @@ import { frontend } from '@understudy/wire';
 import { InternalStatement } from '../backend/internal-statement.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { SYNCHRONOUS_COMMIT_SQL } from '../requests/commit-settings.ts';
-import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
+import { getLastDescription } from '../requests/description/describe-request.ts';
 import type { RequestDescription } from '../requests/description/request-description.ts';
 import type { CommitLevel } from '../requests/pending-commit.ts';
 import { listSettingsSetByCode } from '../requests/send-request.ts';
@@ -31,44 +31,48 @@ const SYNCHRONOUS_COMMIT = new InternalStatement('synchronous_commit', SYNCHRONO
 /** Follows the commits of one session. */
 export class CommitSafety {
   readonly #components: Components;
-  // The session's settings show these changes only after the end of the transaction and its audit.
-  /** The settings that requests may have changed by name, or `ANY_SETTING`. */
+  /**
+   * True if the session's settings may not show what its requests have changed. They do after the end of the transaction
+   * and its audit.
+   */
+  hasChanges = false;
+  /** The settings that those requests may have changed by name, or `ANY_SETTING`. */
   readonly #changedNames = new Set<string>();
-  /** True if code has run in which the router cannot rule out a change. */
-  #hasRunStatefulCode = false;
 
   constructor(components: Components) {
     this.#components = components;
   }
 
-  /**
-   * Returns true if the settings must be checked before a commit in this request. Forgets the earlier changes once the
-   * session's settings show them.
-   */
-  needsCheck({ mayChangeAnySetting, changedCommitSettings }: RequestDescription): boolean {
+  /** Returns true if the settings must be checked before a commit in this request. */
+  needsCheck({ mayChangeCommitSettings }: RequestDescription): boolean {
+    if (this.hasChanges) this.forgetAuditedChanges();
+    return mayChangeCommitSettings || this.hasChanges || this.#components.state.settings.hidesWarnings;
+  }
+
+  forgetAuditedChanges(): void {
     const { state } = this.#components;
-    const hasChanges = this.#hasRunStatefulCode || this.#changedNames.size > 0;
-    if (hasChanges && (state.status !== 'I' || state.mayHaveUnauditedState)) return true;
-    if (hasChanges) this.#changedNames.clear();
-    this.#hasRunStatefulCode = false;
-    return mayChangeAnySetting || changedCommitSettings.length > 0 || state.settings.hidesWarnings;
+    if (state.status !== 'I' || state.mayHaveUnauditedState) return;
+    this.hasChanges = false;
+    this.#changedNames.clear();
   }
 
   /** Call this before a CommandComplete that may reveal a commit reaches the client. */
   onCommandComplete(entry: InFlightRequest): void {
-    // The commit comes later, at the Sync.
-    if (entry.commit?.idQueryTiming === 'after-statement') return;
-    const description = getLastDescription(entry.request);
-    const namesLevel = description.changedCommitSettings.includes('synchronous_commit');
-    if (namesLevel || !this.#isCertainlyReplicated(entry, description))
+    if (this.hasChanges) this.forgetAuditedChanges();
+    if (!this.#isCertain(entry, getLastDescription(entry.request)) || this.#getLevel(entry) !== 'standby')
       this.#components.context.freshness.recordUnreplicatedCommit();
   }
 
-  /** Call this for each response, before the session's state is updated. */
-  onResponseComplete(description: RequestDescription): void {
-    if (!description.mayChangeAnySetting && description.changedCommitSettings.length === 0) return;
-    this.#hasRunStatefulCode ||= description.mayChangeAnySetting;
-    this.recordChanges(this.#listChanges(description));
+  /**
+   * Call this when a request with `mayChangeCommitSettings` has ended, before the session's state is updated.
+   *
+   * @param passedNames The settings that it has named in calls of setting helpers.
+   */
+  recordChanges(description: RequestDescription, passedNames: readonly string[]): void {
+    this.forgetAuditedChanges();
+    this.hasChanges = true;
+    for (const name of [...this.#listChanges(description), ...passedNames])
+      if (name === ANY_SETTING || COMMIT_SETTINGS.includes(name)) this.#changedNames.add(name);
   }
 
   #listChanges(description: RequestDescription): readonly string[] {
@@ -80,12 +84,8 @@ export class CommitSafety {
     ];
   }
 
-  recordChanges(names: readonly string[]): void {
-    for (const name of names) if (name === ANY_SETTING || COMMIT_SETTINGS.includes(name)) this.#changedNames.add(name);
-  }
-
   /**
-   * Call this at the ReadyForQuery of a request. If the wait of its commit may have been cancelled without a warning,
+   * Call this at the ReadyForQuery of a request whose commit was not checked. If the wait of its commit may have been cancelled without a warning,
    * returns `in-doubt` or `confirming`. The latter means that a commit of the router has been sent, which waits in its
    * place, and whose ReadyForQuery ends the request.
    *
@@ -95,8 +95,7 @@ export class CommitSafety {
     const { connection, request } = entry;
     const { state } = this.#components;
     const description = getLastDescription(request);
-    if (!this.needsCheck(description) || isChecked(entry)) return 'safe';
-    if (entry.failed || !mayHaveCommitted(entry, state.transactionHasWritten)) return 'safe';
+    if (!this.needsCheck(description) || entry.failed || !mayHaveCommitted(entry, state.transactionHasWritten)) return 'safe';
     const changes = new Set([...this.#changedNames, ...this.#listChanges(description)]);
     const hidesWarnings = state.settings.hidesWarnings || changes.has('client_min_messages');
     // The client has asked not to wait any longer.
@@ -110,15 +109,14 @@ export class CommitSafety {
     return 'confirming';
   }
 
-  /** Call this after {@link onResponseComplete} if the request may have committed a write. */
-  onCommit(entry: InFlightRequest): void {
+  /** Call this after {@link recordChanges} if the request may have committed a write. */
+  onCommit(entry: InFlightRequest, description: RequestDescription): void {
     const { request, connection, failed, statusBefore } = entry;
     const commit = entry.commit?.idQueryTiming === 'before-first-commit' ? null : entry.commit;
     const { context, state } = this.#components;
-    const description = describeRequest(request);
-    if (!this.#isCertainlyReplicated(entry, description)) context.freshness.recordUnreplicatedCommit();
-    else if (commit?.xid && !failed) recordReplicatedCommit(state.consistencyState);
     const level = this.#getLevel(entry);
+    if (level !== 'standby' || !this.#isCertain(entry, description)) context.freshness.recordUnreplicatedCommit();
+    else if (commit?.xid && !failed) recordReplicatedCommit(state.consistencyState);
     if (level === 'standby') return;
     const { hasRollback, mayWrite, mayCommitInternally } = description;
     const hasCommittedNothing =
@@ -135,11 +133,10 @@ export class CommitSafety {
     state.recordAsynchronousCommit({ transaction, term: connection.term, probeId, isFlushed, atMs: performance.now() });
   }
 
-  /** A quorum read needs certainty. */
-  #isCertainlyReplicated(entry: InFlightRequest, description: RequestDescription): boolean {
+  /** Returns true if the commit has certainly got as far as its level says. A quorum read relies on that. */
+  #isCertain(entry: InFlightRequest, { mayChangeCommitSettings }: RequestDescription): boolean {
     if (entry.request.progress.isCanceled || entry.replacementError !== null) return false;
-    const isUncertain = description.mayChangeAnySetting || this.#hasRunStatefulCode;
-    return this.#getLevel(entry) === 'standby' && (!isUncertain || isChecked(entry));
+    return !(mayChangeCommitSettings || this.hasChanges) || isChecked(entry);
   }
 
   /**
@@ -148,10 +145,11 @@ export class CommitSafety {
    */
   #getLevel(entry: InFlightRequest): CommitLevel {
     const { context, state } = this.#components;
-    const unchecked = this.#changedNames.has(ANY_SETTING) ? 'off' : state.settings.commitLevel;
+    let level = state.settings.commitLevel;
     // A deferred trigger runs after the check.
-    const isNamed = this.#changedNames.has('synchronous_commit');
-    const level = isNamed ? 'off' : isChecked(entry) ? entry.commit!.level! : unchecked;
+    if (this.#changedNames.has('synchronous_commit')) level = 'off';
+    else if (entry.commit?.checksSettings && isChecked(entry)) level = entry.commit.level!;
+    else if (this.#changedNames.has(ANY_SETTING)) level = 'off';
     const hasStandby = context.positions.configuredSettings.values['synchronous_standby_names'];
     return level === 'standby' && !hasStandby ? 'local' : level;
   }

@@ -392,7 +392,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       if (this.size === 0) this.#observer.onRetry(this.#takeRetrying(), connection);
       return;
     }
-    const verdict = entry.isConfirmingCommit ? 'safe' : this.#observer.confirmCommit(entry, this.size === 1);
+    const isUnchecked = entry.commit === null || entry.commit.idQueryTiming === 'before-first-commit';
+    const mayHaveCommitted = connection.role === 'primary' && (connection.status === 'I' || entry.hasCommitTag);
+    const needsVerdict = isUnchecked && mayHaveCommitted && !entry.isConfirmingCommit;
+    const verdict = needsVerdict ? this.#observer.confirmCommit(entry, this.size === 1) : 'safe';
     if (verdict === 'confirming') return void (entry.isConfirmingCommit = true);
     if (verdict === 'in-doubt') entry.replacementError = commitNotReplicatedError();
     this.#releaseCommandComplete(entry);

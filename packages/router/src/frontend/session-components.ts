@@ -40,7 +40,7 @@ export interface AllComponents {
   readonly readCounter: SessionReadCounter;
   readonly snapshots: SnapshotProtection;
   readonly earlyBegin: EarlyBegin;
-  readonly commitSafety: CommitSafety;
+  readonly commitSafety: Readonly<CommitSafety>;
   /** A connection is given if the request is about to be written to it. */
   readonly recordRoute: (request: ClientRequest, member: string, reason: RouteReason, on?: BackendConnection) => void;
 }

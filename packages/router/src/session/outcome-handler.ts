@@ -81,7 +81,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // Any read that the client starts in reaction must see the commit. The implicit commit at Sync comes later.
     if (!mayHaveCommitted(entry, state.transactionHasWritten)) return;
     context.freshness.recordCommit(state.consistencyState);
-    this.#components.commitSafety.onCommandComplete(entry);
+    if (entry.commit?.idQueryTiming !== 'after-statement') this.#components.commitSafety.onCommandComplete(entry);
   }
 
   confirmCommit(entry: InFlightRequest, isLast: boolean): 'safe' | 'confirming' | 'in-doubt' {
@@ -116,7 +116,6 @@ export class RequestOutcomeHandler implements InFlightObserver {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
-    this.#components.commitSafety.onResponseComplete(description);
     if (description.callsStatefulCode) this.#trackSettingNames(entry, description);
     const sideEffects = this.#analyze(entry, description);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
@@ -128,7 +127,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   /** Acts on the request's `RequestAnalysis`, and returns the side effects that are known so far. */
   #analyze(entry: InFlightRequest, description: RequestDescription): SideEffectLevel {
-    const { classifier, catalog, state, backends } = this.#components;
+    const { classifier, catalog, state, backends, commitSafety } = this.#components;
     const { request, connection } = entry;
     const isPrimary = connection.role === 'primary';
     const followsOwnDefinition = isPrimary && this.#schemaChanges.followsOwnDefinition(request);
@@ -140,6 +139,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       isPrimary && this.#schemaChanges.hasRemovedCodeThatRan(entry)
         ? UNKNOWN_TEXT
         : analyzeCompletion(entry, description, catalog.lookup.snapshot, mayUseOtherCode);
+    if (description.mayChangeCommitSettings) commitSafety.recordChanges(description, analysis.settingNames);
     if (analysis.sideEffects === 'state' && isPrimary && !mayUseOtherCode && hasNoKnownSideEffects(request))
       if (lacksOnlyTables(request, this.#statelessTables) || this.auditor.deferAudit(request, connection))
         return 'nothing';
@@ -147,7 +147,6 @@ export class RequestOutcomeHandler implements InFlightObserver {
       connection.record({ kind: 'settings-defined', names: [name] });
       if (name.includes('.')) state.checkSettingName(name);
     }
-    this.#components.commitSafety.recordChanges(analysis.settingNames);
     if (analysis.kind === 'unknown' && isPrimary) {
       if (analysis.lacks === 'text') backends.retire(connection);
       else state.awaitCatalogFor(request, followsOwnDefinition && !entry.failed ? 'after-own-definition' : 'ordinary');
@@ -192,7 +191,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     status: TransactionStatus,
     sideEffects: SideEffectLevel,
   ): void {
-    const { context, catalog, state } = this.#components;
+    const { context, catalog, state, commitSafety } = this.#components;
     const { request } = entry;
     if (!entry.wasSuspended && !entry.failed && !description.onlyFetchesFromPortals)
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
@@ -205,8 +204,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary', sideEffects);
     if (state.applyPrimaryCompletion(entry, status, sideEffects, description)) {
       context.freshness.recordCommit(state.consistencyState);
-      this.#components.commitSafety.onCommit(entry);
+      commitSafety.onCommit(entry, description);
     }
+    if (commitSafety.hasChanges) commitSafety.forgetAuditedChanges();
     // A library's hooks may make a temporary table during any statement, even one that is only parsed.
     const mayHaveEnded = status === 'I' || description.endsTransaction || entry.hasCommitTag;
     if (catalog.hasUnknownLibrary && mayHaveEnded && !state.pins.has('temporary objects'))

@@ -232,7 +232,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /** Processes a chunk from the client, or else the deferred messages, and flushes the output in both directions. */
   readonly #processInput = (chunk: Buffer | null): void => {
-    this.#components.context.topologyTracker.checkExpiry();
+    this.#components.context.topologyTracker.checkExpiry?.();
     if (this.#ended) return;
     this.#receivedBytes += chunk?.length ?? 0;
     try {

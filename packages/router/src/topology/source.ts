@@ -15,7 +15,7 @@ export interface TopologySource {
    * Publishes a stale topology if the current one has just expired. A timer alone would let a process that was paused
    * serve the requests in its sockets first.
    */
-  checkExpiry?(): void;
+  readonly checkExpiry?: (() => void) | undefined;
   /**
    * Used only in a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL
    * position of the upstream cluster, and with the time at which the upstream cluster was at that position (on this

@@ -19,7 +19,7 @@ export class TopologyTracker {
   /** The first unused transaction ID at each recent promotion or restart. Needed to resolve in-doubt commits. */
   readonly xidBoundaries: XidBoundaryHistory = new XidBoundaryHistory();
   /** See `TopologySource.checkExpiry`. Call this before a client's input is processed. */
-  readonly checkExpiry: () => void;
+  readonly checkExpiry: TopologySource['checkExpiry'];
   topology: Topology;
   #heldSinceMs: number | null = null;
   /**
@@ -37,7 +37,7 @@ export class TopologyTracker {
     this.#options = options;
     this.#onChange = onChange;
     this.#onEvent = onEvent;
-    this.checkExpiry = source.checkExpiry?.bind(source) ?? (() => undefined);
+    this.checkExpiry = source.checkExpiry;
     this.topology = source.current();
     this.xidBoundaries.record(this.topology);
     this.#emitIfPrimaryChanged(this.topology);

@@ -74,7 +74,7 @@ describe('the view of a router', () => {
   test('G4: is stale for the first request after a pause of the process, before any timer has run', () => {
     const topology = routerWith(() => Promise.resolve(true));
     const now = vi.spyOn(performance, 'now').mockReturnValue(performance.now() + TTL_MS + 1);
-    topology.checkExpiry();
+    topology.checkExpiry!();
     now.mockRestore();
     expect(topology.current().isStale).toBe(true);
     topology.stop();

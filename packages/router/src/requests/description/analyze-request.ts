@@ -79,6 +79,9 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     soleEffect?.kind === 'advisory-unlock' || (soleEffect?.kind === 'advisory-lock' && soleEffect.scope === 'session');
   const mayWrite = runsUnknownSql || (statementsMayWrite(request) && !onlyUsesSessionLock);
   const mayWriteDespiteClassification = usedStaleCatalog || queries.some(mayWriteUnnoticed);
+  const changedCommitSettings = COMMIT_SETTINGS.filter(setting =>
+    boundEffects.some(each => mayChangeSetting(each, name => name === setting)),
+  );
   return {
     queries,
     altersSystem: statements.some(({ facts }) => facts.has('alters-system')),
@@ -98,10 +101,9 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     ),
     signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
     updatesExtension: request.statements.some(({ facts }) => facts.has('updates-extension')),
-    changedCommitSettings: COMMIT_SETTINGS.filter(setting =>
-      boundEffects.some(each => mayChangeSetting(each, name => name === setting)),
-    ),
-    mayChangeAnySetting:
+    changedCommitSettings,
+    mayChangeCommitSettings:
+      changedCommitSettings.length > 0 ||
       sideEffects !== 'nothing' ||
       callsStatefulCode ||
       effects.some(({ kind }) => kind === 'execute') ||

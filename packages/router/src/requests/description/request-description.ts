@@ -59,8 +59,8 @@ export interface RequestDescription {
   readonly updatesExtension: boolean;
   /** Those of `COMMIT_SETTINGS` that the text itself may change. */
   readonly changedCommitSettings: readonly string[];
-  /** True if code that the text does not show may change a setting, at least for the transaction. */
-  readonly mayChangeAnySetting: boolean;
+  /** True if the text, or code that it does not show, may change one of those, at least for the transaction. */
+  readonly mayChangeCommitSettings: boolean;
   /**
    * Set if the request may take a lock for its own sake, on which the client may then rely while it is idle. No replay
    * can prove that an `unverifiable` lock, on a table or an advisory one, has had no other holder.

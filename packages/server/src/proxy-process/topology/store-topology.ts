@@ -72,6 +72,7 @@ const AGE_CHECKS_PER_TTL = 8;
 
 /** Derives the topology from the store. All times are on this process's clock. */
 export class StoreTopologySource implements ProxyTopologySource {
+  readonly checkExpiry: ProxyTopologySource['checkExpiry'];
   readonly #config: FailoverConfig;
   readonly #now: () => number;
   readonly #listeners = new Set<(topology: Topology) => void>();
@@ -102,6 +103,10 @@ export class StoreTopologySource implements ProxyTopologySource {
     this.#membersDirectory = membersDirectory;
     this.#confirmation = confirmation;
     this.#quorumReader = quorumReader;
+    if (confirmation !== null)
+      this.checkExpiry = (): void => {
+        if (this.#isStale && !this.#topology.isStale) this.#update();
+      };
     this.#ageTimer = confirmation
       ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / AGE_CHECKS_PER_TTL)
       : null;
@@ -182,10 +187,6 @@ export class StoreTopologySource implements ProxyTopologySource {
     if (this.#topology.isStale) this.#update();
   }
 
-  checkExpiry(): void {
-    if (this.#isStale && !this.#topology.isStale) this.#update();
-  }
-
   stop(): void {
     if (this.#ageTimer) clearInterval(this.#ageTimer);
     this.#unwatch();
@@ -216,7 +217,7 @@ export class StoreTopologySource implements ProxyTopologySource {
         if (isConfirmed && this.#versionedState?.state.rule?.term === rule.term) this.confirmUpToDate(startedAtMs);
       });
     }
-    this.checkExpiry();
+    this.checkExpiry?.();
   }
 
   /**
