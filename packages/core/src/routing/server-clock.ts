@@ -18,7 +18,10 @@ const MAX_READINGS = 20;
  */
 export class ClockOffsetEstimator {
   readonly #readings: ClockReading[] = [];
-  /** The shorter of the last two round trips, because one slow answer says nothing about the network. 0 if unknown. */
+  /**
+   * The shorter of the last two round trips that do not overlap, because one stall says nothing about the network, and
+   * delays every query that is under way. 0 if unknown.
+   */
   roundTripMs = 0;
   /** The shortest recent round trip, which load affects less. Infinite without readings. */
   minRoundTripMs: number = Number.POSITIVE_INFINITY;
@@ -27,7 +30,7 @@ export class ClockOffsetEstimator {
   maxOffsetMs: number = Number.POSITIVE_INFINITY;
 
   record(reading: ClockReading): void {
-    const previous = this.#readings.at(-1);
+    const previous = this.#readings.findLast(({ receivedAtMs }) => receivedAtMs <= reading.sentAtMs);
     if (previous !== undefined)
       this.roundTripMs = Math.min(previous.receivedAtMs - previous.sentAtMs, reading.receivedAtMs - reading.sentAtMs);
     this.#readings.push(reading);

@@ -58,3 +58,13 @@ test.each([
 ])('%s', (_, earlierMs, ageMs, silentMs, expected) => {
   expect(holdLongestStallMs(earlierMs, ageMs, silentMs)).toBe(expected);
 });
+
+test('takes one stall for no round trip, however many queries waited behind it', () => {
+  const stalled = [250, 500, 750].map(atMs => reading(atMs, 0, 30_000 - atMs, 1));
+  expect(clockOf(reading(-250, 0, 1, 1), reading(0, 0, 1, 1), ...stalled).roundTripMs).toBe(2);
+});
+
+test('follows a network whose round trip is longer than the time between queries', () => {
+  const slow = [250, 500, 750, 1000].map(atMs => reading(atMs, 0, 200, 200));
+  expect(clockOf(reading(0, 0, 1, 1), ...slow).roundTripMs).toBe(400);
+});

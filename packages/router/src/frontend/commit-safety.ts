@@ -32,8 +32,8 @@ const SYNCHRONOUS_COMMIT = new InternalStatement('synchronous_commit', SYNCHRONO
 export class CommitSafety {
   readonly #components: Components;
   /**
-   * True if the session's settings may not show what its requests have changed. They do after the end of the transaction
-   * and its audit.
+   * True if the session's settings may not show what its requests have changed. They do after the end of the
+   * transaction and its audit.
    */
   hasChanges = false;
   /** The settings that those requests may have changed by name, or `ANY_SETTING`. */
@@ -85,9 +85,9 @@ export class CommitSafety {
   }
 
   /**
-   * Call this at the ReadyForQuery of a request whose commit was not checked. If the wait of its commit may have been cancelled without a warning,
-   * returns `in-doubt` or `confirming`. The latter means that a commit of the router has been sent, which waits in its
-   * place, and whose ReadyForQuery ends the request.
+   * Call this at the ReadyForQuery of a request whose commit was not checked. If the wait of its commit may have been
+   * cancelled without a warning, returns `in-doubt` or `confirming`. The latter means that a commit of the router has
+   * been sent, which waits in its place, and whose ReadyForQuery ends the request.
    *
    * @param isLast False if the backend has further requests.
    */
@@ -95,7 +95,8 @@ export class CommitSafety {
     const { connection, request } = entry;
     const { state } = this.#components;
     const description = getLastDescription(request);
-    if (!this.needsCheck(description) || entry.failed || !mayHaveCommitted(entry, state.transactionHasWritten)) return 'safe';
+    if (!this.needsCheck(description) || entry.failed || !mayHaveCommitted(entry, state.transactionHasWritten))
+      return 'safe';
     const changes = new Set([...this.#changedNames, ...this.#listChanges(description)]);
     const hidesWarnings = state.settings.hidesWarnings || changes.has('client_min_messages');
     // The client has asked not to wait any longer.
