@@ -172,7 +172,10 @@ it.runIf(has('etcd'))(
       const root = await fetch(`http://127.0.0.1:${member.httpPort}/`, { method: 'OPTIONS' });
       return [...(root.ok ? ['/'] : []), ...paths.filter((_, i) => codes[i] === 200)].join(' ');
     };
-    const [shared, always] = ['/read-only-sync /read-only-quorum', '/health /liveness /readiness'];
+    const [shared, always] = [
+      '/read-only-sync /read-only-synchronous /read-only-quorum',
+      '/health /liveness /readiness',
+    ];
     for (const member of members)
       expect(await passed(member)).toBe(
         member.name === primary

@@ -1,7 +1,8 @@
 // Decides which unanswered reads leave their replica and run again on another server.
 //
 // A read stays while its backend is seen working. One that only waits for the disk, or whose replica does not answer,
-// gets a second attempt, and the replica is blamed only if that attempt is quick.
+// gets a second attempt, and the replica is blamed only if that attempt is quick. A replica that answers nothing at all
+// loses a read once the wait has lasted as long as the work that the move discards.
 
 import type { MemberId } from '../cluster/member.ts';
 
@@ -24,9 +25,21 @@ export interface ReplicaCondition {
   readonly isReplayBlocked: boolean;
   /** See `isStalling`. */
   readonly isStalling: boolean;
+  /** How long the replica has been silent (see `isSilent`), or 0 if it is not. */
+  readonly silentMs: number;
 }
 
-/** No read leaves its replica for being slow before this time. */
+/** A busy or throttled machine stalls for less than this. */
+const MAX_SILENCE_MS = 250;
+
+/**
+ * Returns true if a replica has left a poll unanswered for too long. The evidence is another replica's answer to a
+ * later poll, and not a timer, so that a pause of the router or a loss of its own network blames no replica.
+ */
+export const isSilent = (sentAtMs: number, roundTripMs: number, answeredPollSentAtMs: number): boolean =>
+  answeredPollSentAtMs - sentAtMs >= MAX_SILENCE_MS + 2 * roundTripMs;
+
+/** No read leaves a replica that answers polls for being slow before this time. */
 export const MIN_OVERDUE_MS = 1_000;
 const OVERDUE_FACTOR = 20;
 /** The retry budget for each decision: a few reads to test a suspicion, and more to clear a replica that is sick. */
@@ -38,8 +51,11 @@ export function chooseReadsToMove<Read extends UnansweredRead>(
   reads: readonly Read[],
   conditionOf: (member: MemberId) => ReplicaCondition,
 ): readonly { readonly read: Read; readonly cause: 'blocked' | 'overdue' }[] {
-  const blocked = reads.filter(read => read.waitsForLock && conditionOf(read.member).isReplayBlocked);
-  const overdue = reads.filter(
+  const { stranded = [], others = [] } = Object.groupBy(reads, ({ member, ageMs }) =>
+    ageMs < 2 * conditionOf(member).silentMs ? 'stranded' : 'others',
+  );
+  const blocked = others.filter(read => read.waitsForLock && conditionOf(read.member).isReplayBlocked);
+  const overdue = others.filter(
     ({ member, ageMs, usualMs, waitsForLock, isWorking }) =>
       (!isWorking || conditionOf(member).isStalling) &&
       !waitsForLock &&
@@ -56,7 +72,7 @@ export function chooseReadsToMove<Read extends UnansweredRead>(
   const trials = suspects.filter(({ member, wasMoved }) => member === worst && !wasMoved).slice(0, MAX_TRIALS);
   return [
     ...blocked.map(read => ({ read, cause: 'blocked' as const })),
-    ...[...stalled, ...trials].map(read => ({ read, cause: 'overdue' as const })),
+    ...[...stranded, ...stalled, ...trials].map(read => ({ read, cause: 'overdue' as const })),
   ].slice(0, MAX_MOVES);
 }
 

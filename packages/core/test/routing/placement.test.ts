@@ -92,12 +92,14 @@ describe('the reads that leave their replica', () => {
       { isReplayBlocked: true },
       1,
     ],
+    ['all of a silent replica, known or new', [...many(20), read({ usualMs: null })], { silentMs: 751 }, 21],
+    ['not one with more work done than its replica has been silent', [read({ ageMs: 500 })], { silentMs: 250 }, 0],
     ['two of many, on suspicion', many(20), {}, 2],
     ['all of a sick replica', [...many(20), read({ usualMs: null })], { isStalling: true }, 21],
     ['no more than the budget', many(500), { isStalling: true }, 100],
   ])('are %s', (_name, reads, condition, count) => {
-    expect(chooseReadsToMove(reads, () => ({ isReplayBlocked: false, isStalling: false, ...condition }))).toHaveLength(
-      count,
-    );
+    expect(
+      chooseReadsToMove(reads, () => ({ isReplayBlocked: false, isStalling: false, silentMs: 0, ...condition })),
+    ).toHaveLength(count);
   });
 });

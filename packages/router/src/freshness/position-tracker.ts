@@ -39,6 +39,7 @@ import {
   recordQuorumFloor,
   recordReplayedPosition,
   replayRateIntervalMs,
+  STRONG_CONSISTENCY,
   type Topology,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
@@ -91,6 +92,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   readonly outages: Readonly<OutageTracker>;
   /** Each is called after a change of `view.outage` that no change of the topology accompanies. */
   readonly outageListeners: Set<() => void> = new Set();
+  /** Each is called when a replica turns out to be silent. */
+  readonly silenceListeners: Set<(member: MemberId) => void> = new Set();
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
   /** Called when the primary's configuration has been read again. */
@@ -152,6 +155,11 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
   /** Returns the router's own connection to the primary or to a replica, or null if the member is neither. */
   getMonitor(id: MemberId): WalPositionMonitor | null {
     return (this.primaryProber?.server.id === id ? this.primaryProber : this.#pollers.get(id))?.monitor ?? null;
+  }
+
+  /** See `ReplicaCondition.silentMs`. */
+  getSilentMs(id: MemberId): number {
+    return this.#pollers.get(id)?.silentMs ?? 0;
   }
 
   /** See `RouterTraffic.unreachableServers`. */
@@ -472,6 +480,13 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner, 
     for (const { state: each } of this.#pollers.values())
       if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))
         this.waiters.onReplay(each.position.lsn);
+  }
+
+  onPollAnswered(state: ReplicaState, sentAtMs: number): void {
+    // Reads are better off waiting for a silent replica if no other can take them.
+    if (!isReplicaUsable(state, STRONG_CONSISTENCY, sentAtMs, this.#policy.balance)) return;
+    for (const [id, poller] of this.#pollers)
+      if (poller.checkSilence(sentAtMs)) for (const listener of this.silenceListeners) listener(id);
   }
 
   // ---- Polling

@@ -2,7 +2,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn, MemberId } from '@understudy/core/cluster';
-import { type ReplicaState, recordProbeSent } from '@understudy/core/routing';
+import { isSilent, type ReplicaState, recordProbeSent } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { ReadWaiters } from './read-waiters.ts';
@@ -23,6 +23,7 @@ export interface ReplicaPollerOwner {
   readonly waiters: Pick<ReadWaiters, 'lowestAwaitedLsn' | 'highestAwaitedLsn'>;
   /** Reports a poll result. `timeline` is the replica's last known timeline at the time the poll was sent. */
   onReplayStatus(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
+  onPollAnswered(state: ReplicaState, sentAtMs: number): void;
 }
 
 /** One run of a replica's postmaster, during one term. A restart may undo replay, or follow a rewind. */
@@ -40,7 +41,9 @@ export class ReplicaPoller {
   readonly state: ReplicaState;
   readonly monitor: WalPositionMonitor;
   readonly #owner: ReplicaPollerOwner;
-  #isPolling = false;
+  /** When the poll in flight began, or null if there is none. */
+  #polledAtMs: number | null = null;
+  #isSilent = false;
   #timer: NodeJS.Timeout | undefined;
   /** The position at which waiting reads have found the replica, and since when. Null while no read waits for it. */
   #stuck: { readonly lsn: Lsn; readonly sinceMs: number } | null = null;
@@ -63,11 +66,11 @@ export class ReplicaPoller {
 
   /** Resolves when the poll has ended. Returns nothing if one is already in flight. */
   poll(): Promise<void> | void {
-    if (!this.#isPolling && !this.#ended) return this.#poll();
+    if (this.#polledAtMs === null && !this.#ended) return this.#poll();
   }
 
   async #poll(): Promise<void> {
-    this.#isPolling = true;
+    const sentAtMs = (this.#polledAtMs = performance.now());
     if (this.#timer !== undefined) this.#timer = void clearTimeout(this.#timer);
     const { lowestAwaitedLsn } = this.#owner.waiters;
     if (lowestAwaitedLsn !== null && this.monitor.canWaitForReplay)
@@ -77,15 +80,30 @@ export class ReplicaPoller {
     // attributed to a timeline that the replica had not reached yet.
     const { timeline } = this.state.server;
     const replay = await this.monitor.fetchReplayStatus().catch(() => null);
-    this.#isPolling = false;
+    this.#polledAtMs = null;
+    this.#isSilent = false;
     if (this.#ended) return;
     // The poll failed, so the replica may have restarted. A restart can move the replay position backwards, so the last
     // known position is no longer valid.
     if (replay === null) return void (this.state.observedAtMs = Number.NEGATIVE_INFINITY);
     this.#startTime = replay.startTime;
     this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
+    this.#owner.onPollAnswered(this.state, sentAtMs);
     if (!replay.paused && this.#isAwaited()) this.#schedulePoll(replay.lsn);
     else this.#stuck = null;
+  }
+
+  /** See `ReplicaCondition.silentMs`. */
+  get silentMs(): number {
+    return this.#isSilent ? performance.now() - this.#polledAtMs! : 0;
+  }
+
+  /** Returns true if the replica has just turned out to be silent. It then takes no reads until it answers. */
+  checkSilence(answeredPollSentAtMs: number): boolean {
+    if (this.#isSilent || this.#polledAtMs === null) return false;
+    this.#isSilent = isSilent(this.#polledAtMs, this.monitor.clock.roundTripMs, answeredPollSentAtMs);
+    if (this.#isSilent) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
+    return this.#isSilent;
   }
 
   #schedulePoll(lsn: Lsn): void {

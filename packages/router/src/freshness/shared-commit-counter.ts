@@ -52,7 +52,8 @@ export class SharedCommitCounter {
 
   /** Records the primary's answer to a probe before which {@link unreplicatedCount} was `count`, for all workers. */
   recordCovered(count: number, floor: LsnFloor): void {
-    if (!isLater(count, this.#covered.count)) return;
+    // The first answer is the lowest, and so the likeliest to have reached the replicas.
+    if (!isLater(count, this.#covered.count) || !isLater(count, this.covered.count)) return;
     this.#covered = { count, floor };
     const words = this.#words;
     const version = Atomics.load(words, VERSION) & ~1;

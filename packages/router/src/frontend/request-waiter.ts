@@ -89,8 +89,9 @@ export class RequestWaiter {
   }
 
   /**
-   * Blocks the queue until a connection to a replica is ready for a read. If that takes too long, calls `abort`, which
-   * must end `work`, and has the read try another server, once. A full pool can delay a `checkout` on any replica.
+   * Blocks the queue until a connection to a replica is ready for a read. If that takes too long or the replica
+   * falls silent, calls `abort`, which must end `work`, and has the read try another server, once. A full pool can
+   * delay a `checkout` on any replica.
    */
   blockOnReplica(
     request: ClientRequest,
@@ -99,16 +100,26 @@ export class RequestWaiter {
     work: Promise<void>,
     abort: () => void,
   ): 'blocked' {
-    const { topologyTracker, options, freshness, stats } = this.#components.context;
+    const { topologyTracker, options, freshness, positions, stats } = this.#components.context;
     if (request.progress.lastMove !== null) return this.blockOn(work);
     const timeoutMs = topologyTracker.topology.replicas.length > 1 ? MIN_OVERDUE_MS : options.connectTimeoutMs;
-    const timer = setTimeout(() => {
+    const startedAtMs = performance.now();
+    const leave = (id: MemberId): void => {
+      if (id !== member) return;
+      stopWatching();
+      const waitedMs = performance.now() - startedAtMs;
       stats.countRetry('overdue');
-      freshness.onReadOverdue(member, timeoutMs);
-      request.progress.recordAttempt({ kind: 'moved', member, waitedMs: step === 'setup' ? timeoutMs : 0 });
+      freshness.onReadOverdue(member, waitedMs);
+      request.progress.recordAttempt({ kind: 'moved', member, waitedMs: step === 'setup' ? waitedMs : 0 });
       abort();
-    }, timeoutMs);
-    return this.blockOn(work.finally(() => clearTimeout(timer)));
+    };
+    const timer = setTimeout(leave, timeoutMs, member);
+    const stopWatching = (): void => {
+      clearTimeout(timer);
+      positions.silenceListeners.delete(leave);
+    };
+    positions.silenceListeners.add(leave);
+    return this.blockOn(work.finally(stopWatching));
   }
 
   /** Like {@link failStatement}, but first fails the transaction on its backend. No request may be in flight. */

@@ -44,10 +44,17 @@ export class ReplicaReadMonitor {
     this.#context = context;
     this.#sessions = sessions;
     this.stop = context.timer.repeat(() => this.#sweep());
+    context.positions.silenceListeners.add(id => {
+      const holders = [...sessions].map(({ components }) => components);
+      this.#moveReads(
+        holders.filter(({ backends }) => backends.replica?.member === id),
+        performance.now(),
+      );
+    });
   }
 
   async #sweep(): Promise<void> {
-    const { freshness, stats, timer } = this.#context;
+    const { freshness, timer } = this.#context;
     const nowMs = performance.now();
     const cutoffMs = nowMs - TICK_MS;
     for (const session of this.#sessions) {
@@ -67,12 +74,18 @@ export class ReplicaReadMonitor {
       await Promise.all([...members].map(async id => [id, await this.#readLockWaits(id)] as const)),
     );
     for (const [id, { isReplayBlocked }] of this.#lockWaits) if (isReplayBlocked) freshness.onReplayBlocked(id);
+    this.#moveReads(holders, cutoffMs);
+  }
 
+  /** Considers the reads that were sent by `cutoffMs`. */
+  #moveReads(holders: readonly Components[], cutoffMs: number): void {
+    const { freshness, positions, stats } = this.#context;
     const reads = holders.flatMap(components => this.#describeMovableRead(components, cutoffMs) ?? []);
     const stalling = freshness.stallingReplicas ?? [];
     const conditionOf = (id: MemberId): ReplicaCondition => ({
       isReplayBlocked: this.#lockWaits.get(id)?.isReplayBlocked === true,
       isStalling: stalling.includes(id),
+      silentMs: positions.getSilentMs(id),
     });
     for (const { read, cause } of chooseReadsToMove(reads, conditionOf)) {
       const { member, ageMs, connection, components } = read;

@@ -31,3 +31,11 @@ test("one worker's probe covers the unreplicated commits for all, and an older a
   second!.recordCovered(1, { timeline: 3, lsn: 1n });
   for (const each of [first, second, third]) expect(each!.covered).toEqual({ count: 2, floor });
 });
+
+test("a worker's later probe does not raise the position that covers the same commits", () => {
+  const memory = SharedCommitCounter.allocateMemory();
+  const [first, second] = [1, 2].map(() => new SharedCommitCounter(memory));
+  first!.recordCovered(1, { timeline: 1, lsn: 10n });
+  second!.recordCovered(1, { timeline: 1, lsn: 20n });
+  expect(second!.covered.floor.lsn).toBe(10n);
+});

@@ -303,6 +303,28 @@ test('G14: reads that hang on one replica finish on another, and that replica is
   expect(reported).toEqual(['n2']);
 });
 
+test('G14: a new statement leaves a replica that answers nothing, which gets reads again when it is back', async () => {
+  const client = await setUp('', { consistency: 'eventual', lanes: 'off', connectTimeoutMs: 3_600_000 });
+  const answers: Promise<unknown>[] = [];
+  await until('a read runs on the first replica', async () => {
+    const nap = `pg_sleep(600 * (inet_server_port() = ${portOf(0)})::int)`;
+    answers.push(value(await connect(), `SELECT inet_server_port() AS run${answers.length} FROM other, ${nap}`));
+    return (await findOnServers("wait_event = 'PgSleep'")).length > 0;
+  });
+  const backends = await sql(
+    cluster.replicas[0]!,
+    "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend'",
+  );
+  const pids = backends.map(({ pid }) => Number(pid));
+  signalAll(pids, 'SIGSTOP');
+  try {
+    expect(await Promise.all(answers)).not.toContain(portOf(0));
+  } finally {
+    signalAll(pids, 'SIGCONT');
+  }
+  await until('the replica reads', async () => (await value(client, 'SELECT inet_server_port()')) === portOf(0));
+});
+
 test('a replica that was slow gets a trial read, also if a lane must first be opened for that read', async () => {
   const start = vi.spyOn(PositionTracker.prototype, 'start');
   onTestFinished(() => start.mockRestore());
