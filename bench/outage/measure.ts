@@ -14,7 +14,8 @@ import { until } from '../../test/support/wait.ts';
 import type { Outage, OutageCluster } from './clusters.ts';
 
 const PAUSE_MS = 10;
-const WARMUP_MS = 2000;
+/** A cluster that has just started, and the clients' first logins, keep the cores busy for some seconds. */
+const WARMUP_MS = 6000;
 const COOLDOWN_MS = 1000;
 /** The WAL of a large row spans many pages, so what a replica has received often ends inside a record. */
 const LARGE_ROW_BYTES = 200_000;
@@ -83,7 +84,7 @@ export async function measurePauses(
      alter table posts alter body set storage external`,
   );
   await until('the table on the replica', () => queryOnce(replica, READ_SQL).catch(() => null));
-  let [lastId, acknowledgedId, isStopped] = [0, 0, false];
+  let [lastId, acknowledgedId, isWarm, isStopped] = [0, 0, false, false];
 
   const write = async (client: ReconnectingClient): Promise<boolean> => {
     const id = ++lastId;
@@ -102,7 +103,7 @@ export async function measurePauses(
     const result = { pauseMs: 0, failures: 0, staleReads: 0 };
     let succeededAtMs = performance.now();
     const endPause = (): void => {
-      result.pauseMs = Math.max(result.pauseMs, performance.now() - succeededAtMs);
+      if (isWarm) result.pauseMs = Math.max(result.pauseMs, performance.now() - succeededAtMs);
       succeededAtMs = performance.now();
     };
     for (; !isStopped; await sleep(PAUSE_MS)) {
@@ -127,6 +128,7 @@ export async function measurePauses(
   ]);
   try {
     await sleep(WARMUP_MS);
+    isWarm = true;
     await disturb();
     await sleep(COOLDOWN_MS);
   } finally {

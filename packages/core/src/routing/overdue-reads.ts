@@ -29,8 +29,8 @@ export interface ReplicaCondition {
   readonly silentMs: number;
 }
 
-/** A busy or throttled machine stalls for less than this. */
-const MAX_SILENCE_MS = 250;
+/** A busy or throttled machine stalls for less, and the polls of an idle router are a little further apart. */
+const MAX_SILENCE_MS = 180;
 
 /**
  * Returns true if a replica has left a poll unanswered for too long. The evidence is another replica's answer to a
