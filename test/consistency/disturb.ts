@@ -3,7 +3,8 @@
 import pg from 'pg';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
 import { type TestCluster } from '../support/cluster.ts';
-import { until } from '../support/wait.ts';
+import { signalAll } from '../support/freeze.ts';
+import { until, untilStatus } from '../support/wait.ts';
 
 export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-primary', 'switchover'] as const;
 export type Disturbance = (typeof DISTURBANCES)[number];
@@ -11,7 +12,7 @@ export type Disturbance = (typeof DISTURBANCES)[number];
 /** The apply delay of the delayed replica. */
 export const DELAY_MS = 2000;
 const PAUSED_MS = 4000;
-/** Shorter than the hang timeout, so the replica only lags and is not removed. */
+/** The replica's agent may or may not restart it within this time. */
 const STOPPED_MS = 800;
 
 export interface ConsistencyCluster extends Pick<TestCluster, 'url' | 'httpPort' | 'status' | 'waitUntilHealthy'> {
@@ -31,13 +32,32 @@ export class Disturber {
     this.#cluster = cluster;
   }
 
+  /** Waits for a healthy cluster. A replica that has been late for long raises an alarm, so its delay is ended then. */
+  async waitUntilHealthy(): Promise<StatusDocument> {
+    const getStatus = async (): Promise<StatusDocument> => {
+      const status = await this.#cluster.status();
+      if (status.alarms.some(({ code }) => code === 'replica-unused'))
+        for (const { id } of replicasOf(status)) await this.#cluster.setLag(0, id);
+      return status;
+    };
+    await untilStatus('a healthy status', ({ verdict }) => verdict === 'healthy', [getStatus], 120_000);
+    return await this.#cluster.waitUntilHealthy();
+  }
+
   /**
    * Sets an apply delay on one of the current replicas and clears it on all other members. Resolves with that replica's
    * name.
    */
   async delayOneReplica(status: StatusDocument): Promise<string> {
     const delayed = replicasOf(status).at(-1)!;
-    for (const { id } of replicasOf(status)) await this.#cluster.setLag(id === delayed.id ? DELAY_MS : 0, id);
+    // A replica that was stopped may be restarting, which the status shows only a moment later.
+    for (const { id } of replicasOf(status))
+      await until(`the delay of ${id}`, () =>
+        this.#cluster.setLag(id === delayed.id ? DELAY_MS : 0, id).then(
+          () => true,
+          () => null,
+        ),
+      );
     return delayed.id;
   }
 
@@ -50,9 +70,9 @@ export class Disturber {
         await this.#queryMember(replica, 'select pg_wal_replay_resume()');
         return;
       case 'stop-replica':
-        process.kill(replica.postmasterPid!, 'SIGSTOP');
+        signalAll([replica.postmasterPid!], 'SIGSTOP');
         await pause(STOPPED_MS);
-        process.kill(replica.postmasterPid!, 'SIGCONT');
+        signalAll([replica.postmasterPid!], 'SIGCONT');
         return;
       case 'conflict':
         return this.#causeRecoveryConflict();

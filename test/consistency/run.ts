@@ -5,7 +5,7 @@ import { TestCluster, UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 import { startBalancedCluster } from './balanced-cluster.ts';
 import { type Anomalies, CHECKED_LEVELS, type CheckedLevel } from './checker.ts';
-import { type ConsistencyCluster, type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
+import { type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
 import { Workload } from './workload.ts';
 
 export interface ConsistencyOptions {
@@ -64,21 +64,21 @@ export async function runConsistency({
     const up = cluster instanceof TestCluster ? await cluster.up('--replicas', String(replicas)) : null;
     if (up !== null && up.code !== 0) throw new Error(`up ended with ${up.code}: ${up.stderr}`);
     const disturber = new Disturber(cluster);
-    await disturber.delayOneReplica(await cluster.waitUntilHealthy(120_000));
+    await disturber.delayOneReplica(await disturber.waitUntilHealthy());
     await workload.prepare();
     await disturber.waitForTableOnReplicas(workload.table);
     const startedAtMs = performance.now();
     workload.start();
-    const disturbances = await disturbAll(cluster, disturber, seed, durationMs, onLine);
+    const disturbances = await disturbAll(disturber, seed, durationMs, onLine);
     await until('stale reads, and reads of every level', async () => {
       if (hasEnoughCoverage(workload)) return true;
       // A failover ends the delay.
-      await disturber.delayOneReplica(await cluster.waitUntilHealthy());
+      await disturber.delayOneReplica(await disturber.waitUntilHealthy());
       return null;
     });
     await workload.stop();
     const seconds = Math.round((performance.now() - startedAtMs) / 1000);
-    const { members } = await cluster.waitUntilHealthy(120_000);
+    const { members } = await disturber.waitUntilHealthy();
     const nameOf = (port: number): string => members.find(member => member.port === port)?.id ?? String(port);
     const report = await buildWorkloadReport(workload, nameOf);
     const clean = workload.anomalies.hasNoViolations && report.unexpectedErrors.length + report.missing.length === 0;
@@ -117,7 +117,6 @@ async function buildWorkloadReport(workload: Workload, nameOf: (port: number) =>
 }
 
 async function disturbAll(
-  cluster: ConsistencyCluster,
   disturber: Disturber,
   seed: number,
   durationMs: number,
@@ -134,7 +133,7 @@ async function disturbAll(
   const elapsedMs = (): number => performance.now() - startedAtMs;
   const steps = scheduleDisturbances(seed, durationMs);
   for (let step = steps.next(0); !step.done; step = steps.next(elapsedMs())) {
-    const status = await cluster.waitUntilHealthy(120_000);
+    const status = await disturber.waitUntilHealthy();
     const delayed = await disturber.delayOneReplica(status);
     const disturbance = step.value;
     await disturber.inject(disturbance, status);
