@@ -29,13 +29,16 @@ describe('with whenAlone: auto', () => {
     cluster.expectWriteAcknowledged();
   });
 
-  it('G2: the last standby acknowledges nothing after its promotion', () => {
+  it('G2: the last standby acknowledges nothing, and stays a replica for the reads until another member is back', () => {
     const cluster = new ScriptedCluster({ durability: AUTO });
     cluster.inject('n3', 'crash-both');
     cluster.waitFor('n3 is dropped', () => cluster.state.rule?.cohort.join() === 'n2', 15_000);
     cluster.inject('n1', 'crash-both');
-    cluster.waitFor('n2 is elected', () => cluster.primary === 'n2');
     expectBlockedWrites(cluster);
+    expect(cluster.state.rule).toMatchObject({ primary: 'n1', cohort: ['n2'], established: true });
+    cluster.agent('n3').start();
+    cluster.waitFor('n2 is elected', () => cluster.primary === 'n2');
+    cluster.expectWriteAcknowledged();
     cluster.healAndRecover();
   });
 

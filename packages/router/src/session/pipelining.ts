@@ -32,6 +32,8 @@ export class PipelineGate {
     if (describeRequest(previous.request).hasUnknownText) return true;
     // The end of the response waits for the store, and no later response may overtake it.
     if (describeRequest(previous.request).altersSystem) return true;
+    // Only an idle backend can confirm a commit whose warning would be hidden (`CommitSafety.confirm`).
+    if (settings.hidesWarnings && mayEndInUncheckedCommit(previous)) return true;
     // The backend would answer a COMMIT without the error of the refused message.
     if (previous.request.progress.hasRefusedMessage) return true;
     // After a failed preamble, the server skips only one request.
@@ -54,6 +56,11 @@ export class PipelineGate {
     if (previous.statusAfter === 'I' && needsKnownSettings(request, previous.connection)) return true;
     return findStartupSettingResets(previous.request.effects, settings.startupSettings).size > 0;
   }
+}
+
+function mayEndInUncheckedCommit({ connection, statusAfter, commit }: InFlightRequest): boolean {
+  const isChecked = commit !== null && commit.idQueryTiming !== 'before-first-commit';
+  return connection.role === 'primary' && statusAfter === 'I' && !isChecked;
 }
 
 function changesSessionSetting(effect: SessionEffect): boolean {

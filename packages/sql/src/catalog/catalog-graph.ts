@@ -29,7 +29,7 @@ import {
   NO_DIRECT_EFFECTS,
   UNKNOWN_LIBRARY_EFFECTS,
 } from './direct-effects.ts';
-import type { FunctionSourceAnalysis } from './function-source.ts';
+import { ANY_SETTING, type FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
 import { findOverloadsCalledBy } from './overloads.ts';
 import { UNRESTRICTED_ROLE } from './role-access.ts';
@@ -132,6 +132,16 @@ export class CatalogGraph {
     const start = toKey(role, id);
     const known = this.#reaches.get(start);
     if (known !== undefined) return known;
+    const [reach, nodeCount] = this.#follow(start, true);
+    // Otherwise one function that computes a setting's name would put the commits of all dynamic SQL in doubt.
+    if (reach.settingNames.includes(ANY_SETTING) && !this.#follow(start, false)[0].settingNames.includes(ANY_SETTING))
+      reach.settingNames = reach.settingNames.filter(name => name !== ANY_SETTING);
+    // Names without an object are not cached, because clients can send any number of them.
+    if (nodeCount > 1) this.#reaches.set(start, reach);
+    return reach;
+  }
+
+  #follow(start: string, followsWildcards: boolean) {
     const reach = {
       partitionedTables: [] as string[],
       runsFunctions: false,
@@ -143,6 +153,7 @@ export class CatalogGraph {
     const visited = new Set([start]);
     for (const key of visited) {
       const [, node] = fromKey(key);
+      if (!followsWildcards && WILDCARDS.has(node)) continue;
       if (this.index.partitionedTables.has(node)) reach.partitionedTables.push(node.slice(1));
       const code = this.index.functions.get(toFunctionId(node));
       const analysis = code?.analysis;
@@ -154,9 +165,7 @@ export class CatalogGraph {
         visited.add(to);
       }
     }
-    // Names without an object are not cached, because clients can send any number of them.
-    if (visited.size > 1) this.#reaches.set(start, reach);
-    return reach;
+    return [reach, visited.size] as const;
   }
 
   getSummary(role: number): CodeSummary {

@@ -260,11 +260,12 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     return tokenizeSql(text);
   }
 
-  #recordLocalSet(name: string | null): void {
+  /** @param isCustom True if the name is known to have a dot, so that it is none of PostgreSQL's own. */
+  #recordLocalSet(name: string | null, isCustom = false): void {
     this.changesParseContext ||= name === null || isParserSetting(name);
     this.mayCacheUnshareablePlans ||= name !== null && isRoleSetting(name);
     if (name === 'seed') this.#recordSessionSet(name);
-    this.settingNames.add(name ?? ANY_SETTING);
+    if (name !== null || !isCustom) this.settingNames.add(name ?? ANY_SETTING);
     // The name of a custom setting stays defined after a SET clause, too.
     if (name?.includes('.')) this.#recordTransactionSideEffect();
   }
@@ -404,7 +405,8 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const isConstant = name?.kind === 'string' && this.#isToken(at + 3, ',');
     if (isConstant && this.#isToken(at + 4, 'null')) this.resetSettingNames.add(normalizeSettingName(name.text));
     if (this.#isLastArgumentTrue(at + 1)) {
-      this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null);
+      const isCustom = name?.kind === 'string' && name.text.includes('.') && this.#isToken(at + 3, '||');
+      this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null, isCustom);
       return this.#recordTransactionSideEffect();
     }
     if (isConstant) return this.#recordSessionSet(name.text);

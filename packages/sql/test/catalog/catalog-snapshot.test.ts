@@ -371,3 +371,26 @@ it.each([
   const sideEffects = isSettingHelper ? 'settings' : 'unknown';
   expect(analyzeFunctionSource(source, 'plpgsql', [], 'name')).toMatchObject({ isSettingHelper, sideEffects });
 });
+
+it.each([
+  ['any_setting', ['*']],
+  ['caller', ['*']],
+  ['custom_setting', []],
+  ['dynamic_insert', []],
+])('%s() reaches the computed setting names %j', (name, expected) => {
+  const bodies = {
+    any_setting: "perform set_config(lower(n), 'x', true)",
+    caller: 'perform any_setting(n)',
+    custom_setting: "perform set_config('app.' || n, 'x', true)",
+    dynamic_insert: "execute format('insert into %I(v) values (1)', n)",
+  };
+  const functions = Object.entries(bodies).map(([each, body], i) => ({
+    id: i + 1,
+    name: each,
+    language: 'plpgsql',
+    source: `begin ${body}; end`,
+  }));
+  const facts = snapshotOf({ ...SHOP, functions, operators: [], dependencies: [], builtinCalls: [] });
+  const { parsed } = new SqlClassifier({ parser, facts }).classifyText(`select ${name}('t')`);
+  expect(facts.getReach(parsed.referencedNames).settingNames).toEqual(expected);
+});

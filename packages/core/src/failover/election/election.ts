@@ -134,6 +134,8 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
     if (mayOldPrimaryServeReads(view, rule, votes, nowMs)) return [];
+    if (wouldOnlyStopReads(view, rule, outcome.winner, votes, nowMs))
+      return outcome.winner.id === view.self ? [createAlarmDecision('writes-blocked')] : [];
     if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
     return [createWinnerDecision(view, rule, outcome, votes)];
   }
@@ -146,6 +148,23 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   // still starting may yet vote with the newest commits.
   if (!missing.some(id => isMemberLost(view, id))) return [createAlarmDecision('election-waits', inputs)];
   return [createAlarmDecision(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
+}
+
+/**
+ * Returns true if no member could be the winner's standby. Its term would then not be established, so it would serve
+ * nothing, whereas it serves reads and logins as long as it is a replica.
+ */
+function wouldOnlyStopReads(
+  view: AgentView,
+  rule: QuorumRule,
+  winner: ElectionVote,
+  votes: readonly ElectionVote[],
+  nowMs: number,
+): boolean {
+  if (!rule.established || !rule.cohort.includes(winner.id) || alwaysBlocksWhenAlone(view.state.durability))
+    return false;
+  const { cohort, acks } = chooseInitialCohort(view, rule, winner, votes);
+  return acks > 0 && !cohort.some(id => isMemberLive(view, id, nowMs));
 }
 
 /**

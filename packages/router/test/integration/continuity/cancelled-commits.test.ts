@@ -88,3 +88,25 @@ test('G10: a client that hides warnings keeps its setting, and gets none from it
   await client.query('INSERT INTO noisy VALUES (1)');
   expect(notices).toEqual(['late']);
 });
+
+test('G2: a commit in a pipeline whose wait the server cancels is in doubt', async () => {
+  const client = await connectClient(fixture);
+  for (const statement of [HIDE, 'INSERT INTO t VALUES (0)']) await client.query(statement);
+  const [sender] = await sql(fixture.primary, "SELECT pid FROM pg_stat_replication WHERE sync_state = 'quorum'");
+  process.kill(Number(sender!.pid), 'SIGSTOP');
+  onTestFinished(() => void process.kill(Number(sender!.pid), 'SIGCONT'));
+  let outcome: string | undefined;
+  client.connection.stream.cork();
+  void client.query('BEGIN; INSERT INTO t VALUES (1); COMMIT').then(
+    () => (outcome = 'acknowledged'),
+    error => (outcome = error.code),
+  );
+  client.connection.query('INSERT INTO t SELECT 1 LIMIT 0');
+  client.connection.stream.uncork();
+  await until(
+    'the outcome',
+    async () => (await sql(fixture.primary, `SELECT pg_cancel_backend(pid) ${WAITING}`)) && outcome,
+  );
+  client.connection.stream.destroy();
+  expect(outcome).toBe('08007');
+});

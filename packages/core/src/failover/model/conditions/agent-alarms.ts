@@ -80,8 +80,9 @@ const PRIMARY_ALARMS = {
     advice: ['force-failover', 'roll-back'],
   },
   'writes-blocked': {
-    problem: 'No synchronous standby is streaming from the primary {member}.',
-    effect: 'Writes hang at COMMIT until one is back, so that none exists on the primary alone. Reads work.',
+    problem: 'No synchronous standby is streaming from {member}.',
+    effect:
+      'Writes wait until one is back, so that none exists on one server alone. Reads work, unless that server has become the primary or restarted since.',
     remedy:
       'Bring back a replica, or add one. After `understudy config set whenAlone continue`, commits would go on without a standby, and be lost if the primary is lost. Set `auto` or `block` again afterwards.',
     cleared: 'Commits on {member} no longer hang for lack of a synchronous standby.',
