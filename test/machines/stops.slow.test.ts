@@ -34,16 +34,17 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('stopping services on several m
     machines.startService(primary!);
   }, 120_000);
 
-  test('G2, G18: a stopped replica is not needed for a failover, after which writes wait for it', async () => {
+  test('G2, G18: the last standby serves reads while writes wait, and needs no stopped replica to take over', async () => {
     const before = await machines.whenHealthy(120_000);
     const [[primary], [stopped, survivor]] = [listAddresses(before, 'primary'), listAddresses(before, 'replica')];
     await machines.stopService(stopped!);
     machines.lose(primary!);
     const index = machines.members.indexOf(survivor!);
-    const isBlocked = ({ term, alarms }: StatusDocument): boolean =>
-      term > before.term && alarms.some(({ code }) => code === 'writes-blocked');
+    const isBlocked = ({ alarms }: StatusDocument): boolean => alarms.some(({ code }) => code === 'writes-blocked');
     const { alarms } = await machines.whenStatus('blocked writes', isBlocked, undefined, [index]);
     expect(JSON.stringify(alarms)).toContain('understudy config set whenAlone continue');
+    const read = await (await connect()).query('select pg_is_in_recovery() as is_replica from pg_class limit 1');
+    expect(read.rows).toEqual([{ is_replica: true }]);
     expectSuccess(await machines.command(index, 'config', 'set', 'whenAlone', 'continue'));
     expect((await (await connect()).query('create table alone as select 1')).rowCount).toBe(1);
   }, 180_000);
