@@ -105,7 +105,9 @@ export function chooseServer(
   if (request.preference === 'primary') return routeToPrimary(view, 'asked-for-primary');
   let freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
   const required = freshness.kind === 'floor' ? view.candidatesById.get(freshness.requiredReplicaId ?? '') : undefined;
-  if (required !== undefined && view.topology.primary.kind === 'open' && isWorthLeaving(view, required, nowMs)) {
+  // Leaving costs a probe that only the primary can answer.
+  const canLeave = view.topology.primary.kind === 'open' && view.outage.primaryAnswers;
+  if (required !== undefined && canLeave && isWorthLeaving(view, required, nowMs)) {
     leaveLastReplica(session, view);
     freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
   }

@@ -58,8 +58,11 @@ function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterV
   if (replica && isProbeAnswered(replica.probes, session.replicaProbeId)) {
     raiseReadFloor(session, replica.position, view.topology);
     session.replicaId = null;
-  } else if (!replica || nowMs - replica.observedAtMs > view.policy.balance.maxSilenceMs)
-    leaveLastReplica(session, view);
+    return;
+  }
+  // Leaving makes the session depend on the primary. While that is away, the replica may be the first to come back.
+  const isSilent = replica && nowMs - replica.observedAtMs > view.policy.balance.maxSilenceMs;
+  if (!replica || (isSilent && view.outage.primaryAnswers)) leaveLastReplica(session, view);
 }
 
 /**

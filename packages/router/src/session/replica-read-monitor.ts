@@ -136,6 +136,8 @@ export class ReplicaReadMonitor {
     const isBound =
       state.transaction?.hasOnlySetup === false || state.settings.needsReadBack || !inFlight.last?.request.complete;
     if (isBound || progress.isOutOfAttempts || connection.pendingCancels.size > 0) return null;
+    // A transaction that starts again may need the primary, so it keeps its replica while the primary does not answer.
+    if (state.transaction !== null && !this.#context.positions.view.outage.primaryAnswers) return null;
     // A role with a replica of its own has no other for a second attempt.
     const hasOwnReplica = Object.hasOwn(this.#context.options.roleReplicas, components.backends.user.identity.user);
     const isKnown =
