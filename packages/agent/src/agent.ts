@@ -29,6 +29,7 @@ import {
   decideNextActions,
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
+  mayOldPrimaryServeReads,
   selectPeersToProbe,
   shouldBeStreaming,
   shouldLetLeaseExpire,
@@ -208,6 +209,7 @@ export class Agent {
       systemId: () => requireSystemId(this.#storeClient.state?.systemId ?? null),
       clusterState: () => this.#storeClient.state,
       isOnlyMemberOnHost: () => isOnlyMemberOnHost(this.#storeClient.state ?? { members: {} }, options.member),
+      mayOldPrimaryServeReads: () => mayOldPrimaryServeReads(this.#buildView()!, monotonicMs()),
       wake: () => this.wake(),
       onLeftCluster: deps.onLeftCluster,
     });

@@ -12,12 +12,7 @@ import {
   type UnsavedEvent,
   type VersionedState,
 } from '@understudy/core/cluster';
-import {
-  type AgentDecision,
-  type ObservedMember,
-  updateLocalMember,
-  updateObservedMember,
-} from '@understudy/core/failover';
+import { type AgentDecision, type ObservedMember, updateObservedMember } from '@understudy/core/failover';
 import { monotonicMs } from '@understudy/os';
 import type { AgentOptions } from './messages.ts';
 import type { LocalAgentStateTracker } from './state/local-facts.ts';
@@ -136,7 +131,7 @@ export class AgentStoreClient {
    * next decision uses it.
    */
   recordOwnReport(report: MemberReport, now: number): void {
-    this.#members.set(report.id, updateLocalMember(this.#members.get(report.id), report, now));
+    this.#members.set(report.id, { report, lastSeenAtMs: now });
     this.#deps.localState.recordReport(report, now);
   }
 

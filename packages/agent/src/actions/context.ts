@@ -37,6 +37,8 @@ export interface ActionContext {
    * to this member.
    */
   readonly isOnlyMemberOnHost: () => boolean;
+  /** True while a new primary must acknowledge no commit; see the function of this name. */
+  readonly mayOldPrimaryServeReads: () => boolean;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   /** Writes a line to the agent's log. */
   readonly log: (line: string) => void;

@@ -8,6 +8,7 @@
 // - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or
 //   start. Routers may use the primary only after that.
 
+import { setTimeout as sleep } from 'node:timers/promises';
 import {
   backoffMs,
   formatErrorWithDetail,
@@ -41,6 +42,7 @@ const SETTINGS_TIMEOUT_MS = 3000;
 /** A server is killed if it makes no progress for this long while its walreceiver is being stopped. */
 const ISOLATE_TIMEOUT_MS = 10_000;
 const ADVANCE_SLOTS_TIMEOUT_MS = 1000;
+const VIEW_CHECK_INTERVAL_MS = 5;
 const CHECKPOINT_TIMEOUT_MS = 300_000;
 /** A failed action is retried with exponential backoff between these bounds. */
 const MIN_BACKOFF_MS = 100;
@@ -419,10 +421,7 @@ export class ActionExecutor {
           ),
         );
       }
-      const [{ xidBoundary }] = await Promise.all([
-        promoted,
-        server.setSynchronousNamesNoWait(toSynchronousStandbyNames(synchronousNames)),
-      ]);
+      const [{ xidBoundary }] = await Promise.all([promoted, this.#allowCommits(synchronousNames, promoted, signal)]);
       localState.xidBoundary = xidBoundary;
     } catch (error) {
       await server.fence();
@@ -430,6 +429,13 @@ export class ActionExecutor {
       throw error;
     }
     await promotionMarker.remove();
+  }
+
+  /** Sets the real synchronous standbys as soon as no router can read from the replaced primary. */
+  async #allowCommits(synchronousNames: string, promoted: Promise<unknown>, signal: AbortSignal): Promise<void> {
+    const { server, mayOldPrimaryServeReads } = this.#context;
+    while (mayOldPrimaryServeReads()) await Promise.all([promoted, sleep(VIEW_CHECK_INTERVAL_MS, null, { signal })]);
+    await server.setSynchronousNamesNoWait(toSynchronousStandbyNames(synchronousNames));
   }
 
   /**

@@ -5,6 +5,7 @@
 // Failover is safe because any set of members that can elect a new primary overlaps with any set that can acknowledge a
 // commit.
 
+import { type Lsn, parseLsn } from './lsn.ts';
 import type { MemberId } from './member.ts';
 
 /**
@@ -42,6 +43,27 @@ export interface QuorumRule extends CommitQuorum {
   readonly protectionGap?: ProtectionGap | undefined;
   /** Read it with `getDueSequenceAdvance`. It names its term, because a rule may be derived from an earlier one. */
   readonly sequenceAdvance?: { readonly term: number; readonly scope: SequenceAdvanceScope } | undefined;
+  /** Read it with `getPromotionPoint`. It names its term for the same reason. */
+  readonly promotion?:
+    | { readonly term: number; readonly timeline: number; readonly lsn: string; readonly standbys: readonly MemberId[] }
+    | undefined;
+}
+
+/** The end of the winner's WAL at its election, where the rule's timeline begins. */
+export interface PromotionPoint {
+  /** The timeline that ends here. */
+  readonly timeline: number;
+  readonly lsn: Lsn;
+  /** The synchronous standbys whose WAL led to this point, so that each of their positions is on the new timeline. */
+  readonly standbys: readonly MemberId[];
+}
+
+/**
+ * Returns null unless the rule's election was lossless and replaced an established term. Otherwise a later election
+ * may prefer a WAL that lacks some of the winner's (figure 8 of the Raft paper).
+ */
+export function getPromotionPoint({ term, promotion }: QuorumRule): PromotionPoint | null {
+  return promotion?.term === term ? { ...promotion, lsn: parseLsn(promotion.lsn) } : null;
 }
 
 /**

@@ -23,6 +23,7 @@ export * from './election/observed-member.ts';
 export * from './election/quorum-read.ts';
 export * from './election/reachability.ts';
 export { isPrimaryAgentSilent } from './election/triggers.ts';
+export { mayOldPrimaryServeReads } from './election/view-expiry.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';

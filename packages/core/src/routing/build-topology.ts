@@ -14,6 +14,7 @@ import {
   formatSourceHosts,
   getConfirmedTerm,
   getLoginRefusal,
+  getPromotionPoint,
   isElectable,
   isStoppedForUpgrade,
   isWalAncestor,
@@ -94,8 +95,15 @@ export function buildTopology(
     replicas,
     ...(isReportReplicaNeeded(state, rule, replicas) ? { exportObstacle: 'no-spare-replica' } : {}),
     ...(lacksFeedback ? { exportObstacle: 'no-standby-feedback' } : {}),
-    history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
+    history: buildHistory(rule, primaryServer),
   };
+}
+
+/** Until the primary reports its history, the promotion point is the only known fork point. */
+function buildHistory(rule: QuorumRule, server: MemberReport['server'] | undefined): Topology['history'] {
+  if (server?.kind === 'primary' && server.timeline === rule.timeline) return server.history;
+  const promotion = getPromotionPoint(rule);
+  return promotion === null ? [] : [{ timeline: promotion.timeline, endLsn: promotion.lsn }];
 }
 
 /** Returns true if a failover needs the replica that gets the reports, which is the last by name (placement.ts). */
@@ -255,8 +263,8 @@ function computePrimaryState(
  * 1. In normal operation, a replica must stream from the current primary, directly or by cascading.
  * 2. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped
  *    streaming. The old primary does not serve reads, because it may hold unacknowledged writes.
- * 3. After the election, no replica serves reads until the new rule is established. Until then, a write that is visible
- *    on a replica could still be lost.
+ * 3. Until the new rule is established, only the standbys of its promotion point serve reads. A write that is visible
+ *    on another replica could still be lost.
  */
 function toReadableReplica(
   state: ClusterState,
@@ -266,9 +274,10 @@ function toReadableReplica(
 ): RoutableServer | null {
   const report = reports.get(id);
   const server = report?.server;
+  const isSuccessorStandby = rule.cohort.includes(id) && getPromotionPoint(rule)?.standbys.includes(id) === true;
   if (
     id === rule.primary ||
-    !rule.established ||
+    !(rule.established || isSuccessorStandby) ||
     server?.kind !== 'replica' ||
     server.replayPaused ||
     report?.isDamaged
@@ -287,8 +296,10 @@ function toReadableReplica(
   const parsedApplicationName = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
   const isInCurrentTerm = parsedApplicationName
     ? parsedApplicationName.term === rule.term
-    : isElectionRunning && rule.cohort.includes(id);
-  return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
+    : (isElectionRunning || !rule.established) && rule.cohort.includes(id);
+  // The report shows the new timeline some time after the replica has entered it.
+  const timeline = isSuccessorStandby ? Math.max(rule.timeline, server.timeline) : server.timeline;
+  return isInCurrentTerm ? toRoutableServer(state, id, timeline) : null;
 }
 
 /** A replica whose max_connections or a similar limit is below the primary's is about to be restarted by its agent. */

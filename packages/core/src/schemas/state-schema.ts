@@ -121,6 +121,7 @@ const schema = z.looseObject({
       protectionGap: z.looseObject({ settings: z.string(), endLsn: z.string().optional() }).optional(),
       // The widest scope stands in for that of a newer version.
       sequenceAdvance: z.looseObject({ term, scope: z.enum(['all', 'copied']).catch('all') }).optional(),
+      promotion: z.looseObject({ term, timeline: term, lsn: lsnText, standbys: z.array(memberId) }).optional(),
       before: z.array(z.looseObject(commitQuorumShape).refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)),
     })
     .refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)

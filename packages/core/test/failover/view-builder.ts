@@ -160,10 +160,7 @@ export function buildView({
   storeSyncedAtMs = NOW_MS,
 }: ViewParts): AgentView {
   const members = Object.fromEntries(
-    reports.map(each => [
-      each.id,
-      { report: each, lastSeenAtMs: NOW_MS - (silentMs[each.id] ?? 0), vote: { term: each.promisedTerm, sinceMs: 0 } },
-    ]),
+    reports.map(each => [each.id, { report: each, lastSeenAtMs: NOW_MS - (silentMs[each.id] ?? 0) }]),
   );
   const promisedTerm = reports.find(each => each.id === self)?.promisedTerm ?? 7;
   return {

@@ -20,11 +20,12 @@
 //   reader=cached-rule    the rule was read before the read began
 //   reader=members-first  the members are asked before the rule is read
 //   reader=one-replica    one answer is enough
+//   reader=no-promotion   the floor of a term that is not established may lie before its promotion point
 //
 // views=1 adds a router that may lose the store, and reads from the primary of its view until that view expires
 // (src/failover/election/view-expiry.ts). With terms=2, each of these shortcuts leads to a stale read:
-//   views=no-wait        an election does not wait for views to expire
-//   views=from-proposal  the wait begins with the proposal, and not with the votes
+//   views=no-wait        a new primary does not wait for views to expire
+//   views=from-proposal  the wait begins with the proposal, and not with the election
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
 const on = (name, byDefault) => (opt[name] ?? byDefault) === '1';
@@ -64,6 +65,9 @@ const commonPrefix = (a, b) => {
   while (n < a.length && a[n] === b[n]) n++;
   return a.slice(0, n);
 };
+
+const BLOCKED = { cohort: 0, acks: 1 };
+const isBlocked = sync => sync?.acks > size(sync?.cohort);
 
 const start = {
   promised: [1, 1, 1],
@@ -189,10 +193,11 @@ function* steps(s) {
           n.promised[i] = n.primaryOf[i] = rule.term;
           n.follows[i] = 0;
           n.wal[i] += rule.term;
-          n.sync[i] = SYNC_FIRST ? { cohort: rule.cohort, acks: rule.acks } : { cohort: 0, acks: 0 };
+          n.sync[i] = !SYNC_FIRST ? { cohort: 0, acks: 0 } : VIEWS ? BLOCKED : { cohort: rule.cohort, acks: rule.acks };
         }),
       ];
-    if (!SYNC_FIRST && term && rule.term === term && rule.acks && sync.cohort !== rule.cohort)
+    const lacksNames = SYNC_FIRST ? isBlocked(sync) && !mustWaitForView(s) : rule.acks && sync?.cohort !== rule.cohort;
+    if (term && rule.term === term && lacksNames)
       yield [
         `${i} sets its synchronous names`,
         change(s, n => {
@@ -206,7 +211,7 @@ function* steps(s) {
       `propose term ${s.proposal + 1}`,
       change(s, n => {
         n.proposal++;
-        n.view &&= { ...s.view, voters: 0, isAfterProposal: false };
+        n.view &&= { ...s.view, isAfterProposal: false };
       }),
     ];
   if (s.proposal > rule.term) {
@@ -214,7 +219,6 @@ function* steps(s) {
     const promised = MEMBERS.reduce((set, i) => (mayVote(i) ? set | bit(i) : set), 0);
     for (let voters = promised; voters; voters = (voters - 1) & promised) {
       if (!LOSSY && !hasElectionQuorum(rule, voters)) continue;
-      if (mustWaitForView(s, voters)) continue;
       const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) =>
         better(s.wal[i], s.wal[best]) ? i : best,
       );
@@ -230,33 +234,35 @@ function* steps(s) {
               acks: cohort ? 1 : 0,
               established: false,
               before: [...rule.before, { primary, cohort: c, acks }],
+              promotion: READER && rule.established ? s.wal[winner].length : 0,
             };
+            n.view &&= { ...s.view, isAfterElection: false };
           }),
         ];
     }
   }
   const holdMarker = MEMBERS.filter(f => rule.cohort & bit(f) && s.wal[f].includes(String(rule.term))).length;
-  if (!rule.established && leads && holdMarker >= rule.acks)
+  if (!rule.established && leads && !isBlocked(s.sync[leader]) && holdMarker >= rule.acks)
     yield [
       'establish',
       change(s, n => {
         n.rule.established = true;
         n.rule.before = [];
+        n.rule.promotion = 0;
       }),
     ];
-  if (leads) yield* cohortSteps(s);
+  if (leads && !isBlocked(s.sync[leader])) yield* cohortSteps(s);
   if (READER) yield* readerSteps(s);
   if (VIEWS) yield* viewSteps(s);
 }
 
 // A view names a `primary` and its `term`. The store confirms it outside an election, and so does a commit that the
-// primary's standbys acknowledge. The view records which `voters` had promised the proposed term by then.
+// primary's standbys acknowledge. The view records whether that was after the last proposal and election.
 function* viewSteps(s) {
   const { rule, view } = s;
-  const voters = MEMBERS.reduce((set, i) => (s.promised[i] === s.proposal ? set | bit(i) : set), 0);
   const confirm = ({ primary, term }) =>
     change(s, n => {
-      n.view = { primary, term, voters, isAfterProposal: true };
+      n.view = { primary, term, isAfterProposal: true, isAfterElection: true };
     });
   if (rule.established && s.proposal === rule.term) yield ['the store confirms the view', confirm(rule)];
   if (!view) return;
@@ -266,11 +272,12 @@ function* viewSteps(s) {
   yield ['the view expires', { ...s, view: null }];
 }
 
-// The model has no clock. An election that waits for a view's lifetime can end only after each view that was confirmed
-// before the wait began has expired.
-function mustWaitForView({ rule, view, primaryOf }, voters) {
-  if (!view || VIEWS === 'no-wait' || !rule.established || primaryOf[rule.primary] !== rule.term) return false;
-  return VIEWS === 'from-proposal' ? !view.isAfterProposal : (voters & ~view.voters) !== 0;
+// The model has no clock. A wait for a view's lifetime can end only after each view that was confirmed before the wait
+// began has expired.
+function mustWaitForView({ rule, view, primaryOf }) {
+  const [old] = rule.before;
+  if (!view || VIEWS === 'no-wait' || !old || !primaryOf[old.primary] || old.primary === rule.primary) return false;
+  return VIEWS === 'from-proposal' ? !view.isAfterProposal : !view.isAfterElection;
 }
 
 // A read has the writes that it `needs`, its copy of the `rule`, the members that it has `asked`, and its `floor`: the
@@ -283,8 +290,9 @@ function* readerSteps(s) {
       n.read = { ...read, ...fields };
       if (hasFloor(n.read) && !findMissedWrite(n)) n.read = null;
     });
-  const { term, primary, cohort, acks, established } = s.rule;
-  const rule = established && acks > 0 ? { term, primary, cohort, acks } : null;
+  const { term, primary, cohort, acks, established, promotion = 0 } = s.rule;
+  const minFloor = READER === 'no-promotion' ? 0 : promotion;
+  const rule = (established || promotion) && acks > 0 ? { term, primary, cohort, acks, minFloor } : null;
   const begun = { needs: s.acknowledged, asked: 0, floor: 0 };
   if (!read?.needs) {
     if (READER === 'cached-rule' && !read) {
@@ -312,7 +320,7 @@ const findMissedWrite = ({ read, wal }) =>
   [...read.needs].find(w => {
     const holder = wal.find(each => each.includes(w));
     const upToWrite = holder.slice(0, holder.indexOf(w) + 1);
-    return upToWrite.length > read.floor || lastTerm(upToWrite) > read.rule.term;
+    return upToWrite.length > Math.max(read.floor, read.rule.minFloor) || lastTerm(upToWrite) > read.rule.term;
   });
 
 // The store makes the primary of an established term the primary of the next one. That member then stops its server,
@@ -438,9 +446,17 @@ const key = s =>
     s.follows.join(''),
     s.sync.map(x => (x ? `${x.cohort}${x.acks}` : '-')).join(''),
     s.rule.term + short(s.rule) + (s.rule.established ? 'e' : '') + s.rule.before.map(short).join(';'),
+    s.rule.promotion || '',
     s.proposal + s.acknowledged + s.writes,
     `${s.restored}${s.staged}`,
-    s.read ? [s.read.rule && s.read.rule.term + short(s.read.rule), s.read.needs, s.read.asked, s.read.floor] : '',
+    s.read
+      ? [
+          s.read.rule && s.read.rule.term + short(s.read.rule) + s.read.rule.minFloor,
+          s.read.needs,
+          s.read.asked,
+          s.read.floor,
+        ]
+      : '',
     s.view ? Object.values(s.view) : '',
   ].join('|');
 

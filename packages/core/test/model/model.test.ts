@@ -33,12 +33,15 @@ describe('the exhaustive model of the protocol', () => {
     300_000,
   );
 
-  it.each(['cached-rule', 'members-first', 'one-replica'])('finds a stale quorum read with the shortcut %s', name => {
-    const options = ['terms=2', 'entries=1', `reader=${name}`];
-    expect(spawnSync(process.execPath, [MODEL, ...options], { encoding: 'utf8' }).stdout).toMatch(
-      /^VIOLATION: a read misses/,
-    );
-  });
+  it.each(['cached-rule', 'members-first', 'one-replica', 'no-promotion'])(
+    'finds a stale quorum read with the shortcut %s',
+    name => {
+      const options = ['terms=2', 'entries=1', `reader=${name}`];
+      expect(spawnSync(process.execPath, [MODEL, ...options], { encoding: 'utf8' }).stdout).toMatch(
+        /^VIOLATION: a read misses/,
+      );
+    },
+  );
 
   it.each(byTier({ quick: ['terms=2'], full: ['terms=3'] }))(
     'finds no read from a replaced primary in any state with %s',

@@ -31,6 +31,7 @@ import {
   alwaysBlocksWhenAlone,
   blocksWhenAlone,
   compareWalPositions,
+  formatLsn,
   getDueSequenceAdvance,
   hasElectionQuorum,
   hasOtherCollations,
@@ -70,7 +71,6 @@ import { chooseBlockingSyncQuorum } from '../replication/cohort.ts';
 import { describeProtectionGap, describeUnobservedPeriod } from '../replication/protection.ts';
 import { isFarBehindInReplay } from '../replication/replay-conflict.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
-import { mayOldPrimaryServeReads } from './view-expiry.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
 /**
@@ -133,7 +133,6 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   const outcome = chooseWinner(view, rule, withoutStoppingCandidates(view, votes), nowMs);
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
-    if (mayOldPrimaryServeReads(view, rule, votes, nowMs)) return [];
     if (wouldOnlyStopReads(view, rule, outcome.winner, votes, nowMs))
       return outcome.winner.id === view.self ? [createAlarmDecision('writes-blocked')] : [];
     if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
@@ -425,7 +424,7 @@ function createWinnerDecision(
 ): AgentDecision {
   const { state } = view;
   const { winner, lostBytes, justification } = outcome;
-  const nextRule = buildNextRule(view, rule, winner, votes);
+  const nextRule = buildNextRule(view, rule, outcome, votes);
   const reason = describeElectionResult(winner.id, nextRule.term, justification);
   return createStateChangeDecision(buildElectedState(state, nextRule, reason, outcome, view.wallMs), reason, {
     term: nextRule.term,
@@ -441,12 +440,16 @@ function createWinnerDecision(
 function buildNextRule(
   view: AgentView,
   rule: QuorumRule,
-  winner: ElectionVote,
+  { winner, isLossless }: Extract<ElectionOutcome, { kind: 'winner' }>,
   votes: readonly ElectionVote[],
 ): QuorumRule {
   const { cohort, acks } = chooseInitialCohort(view, rule, winner, votes);
   const term = getHighestTerm(view.state);
   const hasAllValues = hasShutdownCheckpoint(view.state, winner) && getDueSequenceAdvance(rule) !== 'all';
+  const { timeline, lsn } = winner.walEnd;
+  const standbys = votes
+    .filter(({ id, walEnd }) => cohort.includes(id) && isWalAncestor(walEnd, winner.walEnd))
+    .map(({ id }) => id);
   return {
     term,
     primary: winner.id,
@@ -456,6 +459,7 @@ function buildNextRule(
     established: false,
     before: [...(rule.established ? [] : rule.before), toCommitQuorum(rule)],
     ...(hasAllValues && { sequenceAdvance: { term, scope: 'copied' } }),
+    ...(rule.established && isLossless && { promotion: { term, timeline, lsn: formatLsn(lsn), standbys } }),
   };
 }
 

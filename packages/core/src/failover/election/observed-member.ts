@@ -2,7 +2,6 @@
 
 import type { MemberReport } from '../../cluster/index.ts';
 import type { ObservedMember } from '../model/view.ts';
-import { getVoteFromReport } from './votes.ts';
 
 /** The timing of the receiving agent's connection to the store. */
 export interface StoreConnectionTiming {
@@ -37,21 +36,5 @@ export function updateObservedMember(
     lastSeenAtMs,
     lastTwoWayContactAtMs:
       hasTwoWayContact || !previous ? lastSeenAtMs : (previous.lastTwoWayContactAtMs ?? previous.lastSeenAtMs),
-    vote: updateVote(previous, report, arrivedAtMs),
   };
-}
-
-/** The same for the agent's own report, which does not pass through the store. */
-export function updateLocalMember(
-  previous: ObservedMember | undefined,
-  report: MemberReport,
-  nowMs: number,
-): ObservedMember {
-  return { report, lastSeenAtMs: nowMs, vote: updateVote(previous, report, nowMs) };
-}
-
-function updateVote(previous: ObservedMember | undefined, report: MemberReport, nowMs: number): ObservedMember['vote'] {
-  const term = report.promisedTerm;
-  const isNewVote = previous?.vote?.term !== term && getVoteFromReport(report, term) !== null;
-  return isNewVote ? { term, sinceMs: nowMs } : previous?.vote;
 }

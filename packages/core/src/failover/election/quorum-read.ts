@@ -8,10 +8,14 @@
 // 2. The router reads the cluster state from the store, linearizably. The primary may have stopped waiting for a
 //    standby just before the read, and only the current rule shows that.
 // 3. The router asks the rule's cohort (the synchronous standbys) for the end of their WAL.
+//
+// The cohort of a term that is not established may lack the commits of earlier terms. The floor is then at least the
+// rule's promotion point.
 
 import {
   type ClusterState,
-  hasElectionQuorum,
+  getPromotionPoint,
+  intersectsCommitQuorum,
   isStoppedForUpgrade,
   type Lsn,
   type MemberId,
@@ -35,7 +39,7 @@ export interface WalEndAnswer {
 export function findQuorumReadObstacle(state: ClusterState, getReport: ReportLookup): string | null {
   const { rule } = state;
   if (state.standby) return 'this is a standby cluster';
-  if (rule === null || !rule.established || isStoppedForUpgrade(state.upgrade))
+  if (rule === null || (!rule.established && getPromotionPoint(rule) === null) || isStoppedForUpgrade(state.upgrade))
     return 'the next primary is not established yet';
   if (rule.acks === 0) return 'commits wait for no replica';
   const defaults = getReport(rule.primary)?.unsafeCommitDefaults;
@@ -47,7 +51,7 @@ export function findQuorumReadObstacle(state: ClusterState, getReport: ReportLoo
  * not suffice. All answers must have been requested after `state` was read.
  *
  * An answer counts only if the member's report is from the same postmaster, and shows this cluster's data on the rule's
- * timeline. The reports may have any age, because a running replica only moves to newer timelines.
+ * timeline or on the way to it. The reports may have any age, because a running replica only moves to newer timelines.
  */
 export function computeQuorumFloor(
   state: ClusterState,
@@ -56,15 +60,19 @@ export function computeQuorumFloor(
 ): { readonly timeline: number; readonly lsn: Lsn } | null {
   const { rule } = state;
   if (rule === null || findQuorumReadObstacle(state, getReport) !== null) return null;
+  const promotion = getPromotionPoint(rule);
   const counted = answers.filter(({ id, startedAtMs }) => {
     const report = getReport(id);
     return (
       report?.startedAtMs === startedAtMs &&
       report.systemId === state.systemId &&
       report.server.kind === 'replica' &&
-      report.server.timeline === rule.timeline
+      (report.server.timeline === rule.timeline || promotion?.standbys.includes(id))
     );
   });
-  if (!hasElectionQuorum(rule, new Set(counted.map(({ id }) => id)))) return null;
-  return { timeline: rule.timeline, lsn: counted.map(({ lsn }) => lsn).reduce(maxLsn) };
+  if (!intersectsCommitQuorum(rule, new Set(counted.map(({ id }) => id)))) return null;
+  const lsn = counted.map(each => each.lsn).reduce(maxLsn);
+  // A floor on the new timeline says that the rest of the old one is lost, which is certain only from this point on.
+  if (promotion !== null && lsn <= promotion.lsn) return { timeline: promotion.timeline, lsn: promotion.lsn };
+  return { timeline: rule.timeline, lsn };
 }

@@ -37,6 +37,7 @@ import {
 import { canReplacePrimaryWithDataLoss } from './election.ts';
 import { detectPartitionedPrimary } from './partitioned-primary.ts';
 import { isPrimaryUnreachable } from './unreachable-primary.ts';
+import { getViewWaitMs } from './view-expiry.ts';
 
 /**
  * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been
@@ -165,7 +166,8 @@ function detectInactivePrimary(view: AgentView, rule: QuorumRule, nowMs: number)
   // `noProgressMs` is weighted time, so it decides but is not shown.
   const stalledMs = Math.min(inactiveMs, noProgressMs);
   const multiplier = hasFailed && canReplacePrimary(view, rule, nowMs) ? 1 : NO_PROGRESS_TIMEOUT_MULTIPLIER;
-  const timeoutMs = withElectionBackoff(rule, config.electionTimeoutMs * multiplier);
+  const timeoutMs =
+    withElectionBackoff(rule, config.electionTimeoutMs * multiplier) + (hasFailed ? 0 : getViewWaitMs(view, rule));
   if (stalledMs < timeoutMs) return null;
   return {
     trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',

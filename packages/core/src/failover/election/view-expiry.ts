@@ -2,36 +2,30 @@
 //
 // A router that has lost the store does not learn of an election. It trusts its view (its copy of the cluster state)
 // for `viewLifetimeMs` after the last confirmation, which comes from the store or from a commit on the primary. Neither
-// confirms the old primary once a quorum has voted, so an election that waits a lifetime longer outlasts every view.
-// The wait precedes the new rule, because quorum reads go on only under an established one.
+// confirms the old primary once the next rule is stored, so a successor that acknowledges nothing for a lifetime after
+// it has seen that rule outlasts every view. It is promoted meanwhile, with synchronous standbys that do not exist.
 //
 // This rests on the rates of clocks, though not on their readings. `test/model` checks the rest with `views=1`.
 
-import { hasElectionQuorum, type MemberReport, type QuorumRule } from '../../cluster/index.ts';
+import type { MemberReport, QuorumRule } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
-import { getHighestTerm, getMemberReport } from '../model/view-queries.ts';
-import { type ElectionVote, getVoterIds } from './votes.ts';
+import { getMemberReport } from '../model/view-queries.ts';
 
 /** An agent's clock may run this much faster than a router's. */
 const MAX_CLOCK_RATE_RATIO = 1.05;
 
-/** Returns true if a router may still send reads to the rule's primary, and that server may still answer them. */
-export function mayOldPrimaryServeReads(
-  view: AgentView,
-  rule: QuorumRule,
-  votes: readonly ElectionVote[],
-  nowMs: number,
-): boolean {
-  const term = getHighestTerm(view.state);
-  // Routers have never used the primary of a term that is not established.
-  if (!rule.established || hasStoppedForGood(getMemberReport(view, rule.primary), term)) return false;
-  const waitMs = MAX_CLOCK_RATE_RATIO * view.config.viewLifetimeMs;
-  const oldVotes = votes.filter(({ id }) => {
-    const vote = view.members[id]?.vote;
-    return vote?.term === term && nowMs - vote.sinceMs >= waitMs;
-  });
-  // An election that accepts data loss has no quorum.
-  return oldVotes.length < votes.length && !hasElectionQuorum(rule, getVoterIds(oldVotes));
+/** Returns for how many milliseconds after the election the rule's primary must acknowledge no commit. */
+export function getViewWaitMs(view: AgentView, rule: QuorumRule): number {
+  // Routers have never used the primaries of the later terms in `before`, which were not established.
+  const old = rule.before[0]?.primary;
+  const isGone = old === undefined || old === rule.primary || hasStoppedForGood(getMemberReport(view, old), rule.term);
+  return isGone ? 0 : MAX_CLOCK_RATE_RATIO * view.config.viewLifetimeMs;
+}
+
+/** Returns true if a router may still send reads to a replaced primary, and that server may still answer them. */
+export function mayOldPrimaryServeReads(view: AgentView, nowMs: number): boolean {
+  const { rule } = view.state;
+  return rule !== null && nowMs - view.local.observed.ruleAtMs < getViewWaitMs(view, rule);
 }
 
 /**

@@ -24,8 +24,6 @@ export interface ObservedMember {
    * `leaseMs`. Defaults to `lastSeenAtMs`.
    */
   readonly lastTwoWayContactAtMs?: number;
-  /** The last term in which the member's report was a vote, and when this agent first saw that. */
-  readonly vote?: { readonly term: number; readonly sinceMs: number } | undefined;
 }
 
 /** Evidence that a replica cannot work with its data: the data is corrupt, or the WAL that follows it is gone. */

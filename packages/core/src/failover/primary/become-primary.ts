@@ -15,6 +15,7 @@ import {
 import { canReplacePrimaryWithDataLoss } from '../election/election.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
+import { mayOldPrimaryServeReads } from '../election/view-expiry.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentAlarmCode } from '../model/conditions/agent-alarms.ts';
@@ -155,6 +156,7 @@ function handleStoppedPrimary(
   if (!isPromoted)
     return [createDecision({ kind: 'start-isolated' }, 'Start as a standby, to be promoted.'), ...alarms];
   if (!isPrimaryLeaseValid(view, rule, nowMs) || view.local.promisedTerm !== rule.term) return alarms;
+  if (mayOldPrimaryServeReads(view, nowMs)) return alarms;
   const announcement = server.crashed ? announceCrashRestart(view, server) : null;
   if (announcement !== null) return [announcement, ...alarms];
   const standbyNames = formatSynchronousStandbyNames(rule, rule.term);

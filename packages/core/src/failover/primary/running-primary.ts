@@ -11,6 +11,7 @@ import {
   type PrimaryServerReport,
   type QuorumRule,
 } from '../../cluster/index.ts';
+import { mayOldPrimaryServeReads } from '../election/view-expiry.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -62,6 +63,7 @@ function confirmEarlierCommits(
   server: PrimaryServerReport,
   nowMs: number,
 ): readonly AgentDecision[] | null {
+  if (mayOldPrimaryServeReads(view, nowMs)) return [];
   const barrier = view.local.startupBarrier;
   if (barrier === null || barrier.term !== rule.term)
     return [

@@ -51,6 +51,20 @@ test.each<[string, Case, bigint | null]>([
   expect(decide(given)).toEqual({ obstacle: null, floor: lsn === null ? null : { timeline: 4, lsn } });
 });
 
+const PROMOTION = { term: 7, timeline: 3, lsn: '0/400', standbys: ['n2'] };
+const ELECTED = { established: false, cohort: ['n2'], promotion: PROMOTION };
+const ON_OLD_TIMELINE = { n2: { server: replica({ timeline: 3 }) } };
+
+test.each<[string, Case, object | null]>([
+  ['a standby that lacks older commits', { answers: { n2: 900n } }, { timeline: 3, lsn: 1024n }],
+  ['a standby that has commits of the new term', { answers: { n2: 2000n } }, { timeline: 4, lsn: 2000n }],
+  ['no answer', { answers: {} }, null],
+  ['a standby that may have diverged', { rule: { ...ELECTED, promotion: { ...PROMOTION, standbys: [] } } }, null],
+  ['the promotion point of another term', { rule: { ...ELECTED, promotion: { ...PROMOTION, term: 6 } } }, null],
+])('G20: the floor during a promotion, with %s', (_, given, floor) => {
+  expect(decide({ rule: ELECTED, reports: ON_OLD_TIMELINE, ...given }).floor).toEqual(floor);
+});
+
 const SOURCE = { hosts: [{ host: 'elsewhere', port: 5432 }], user: null, tls: null };
 
 test.each<[string, Case, string]>([

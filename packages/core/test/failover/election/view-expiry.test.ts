@@ -1,54 +1,74 @@
 import { describe, expect, it } from 'vitest';
 import { DEFAULT_FAILOVER_CONFIG, type MemberReport, toFailoverConfig } from '../../../src/cluster/index.ts';
 import { DEFAULT_SETTINGS } from '../../../src/cluster/settings.ts';
-import { decideNextActions, updateLocalMember } from '../../../src/failover/index.ts';
-import { buildView, DEFAULT_RULE, NOW_MS, primary, replica, report, type ViewParts } from '../view-builder.ts';
+import { decideNextActions, mayOldPrimaryServeReads } from '../../../src/failover/index.ts';
+import { buildView, DEFAULT_RULE, NOW_MS, primary, replica, report } from '../view-builder.ts';
 
 const LIFETIME_MS = DEFAULT_FAILOVER_CONFIG.viewLifetimeMs;
-const PROPOSAL = { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } as const;
 const CRASHED = { kind: 'stopped', crashed: true, cleanShutdown: false, timeline: 4, checkpointLsn: 1n } as const;
 const CUT_OFF = report('n1', primary(), { openTerm: 7 });
+const ELECTED = { term: 8, primary: 'n2', cohort: ['n3'], acks: 1, timeline: 5, established: false };
 
-/** Returns true if n2 concludes the election, when n2 and n3 have voted this long ago. */
-function elects(oldPrimary: MemberReport, agesMs: readonly number[], state: ViewParts['state'] = {}): boolean {
-  const votes = ['n2', 'n3'].slice(0, agesMs.length).map(id => report(id, replica(), { promisedTerm: 8 }));
-  const view = buildView({
+/** The view of n2, which has seen its election this long ago. */
+function viewOfWinner(oldPrimary: MemberReport, ageMs: number, server = replica(), before = [DEFAULT_RULE]) {
+  return buildView({
     self: 'n2',
-    reports: [oldPrimary, ...votes],
-    state: { proposal: PROPOSAL, ...state },
-    silentMs: oldPrimary === CUT_OFF ? { n1: 60_000 } : {},
+    reports: [oldPrimary, report('n2', server, { promisedTerm: 8 })],
+    state: { rule: { ...ELECTED, before } },
+    local: { observed: { proposalAtMs: 0, ruleAtMs: NOW_MS - ageMs, intentAtMs: 0, primaryActiveAtMs: 0 } },
   });
-  const members = { ...view.members };
-  for (const [i, vote] of votes.entries())
-    members[vote.id] = updateLocalMember(updateLocalMember(undefined, vote, NOW_MS - agesMs[i]!), vote, NOW_MS);
-  return decideNextActions({ ...view, members }, NOW_MS).some(({ inputs }) => inputs['primary'] === 'n2');
 }
 
-describe('an election', () => {
-  it('G4: outlasts every view that was confirmed before the last vote of its quorum', () => {
-    expect(elects(CUT_OFF, [60_000, LIFETIME_MS])).toBe(false);
-    expect(elects(CUT_OFF, [LIFETIME_MS, 60_000])).toBe(false);
-    expect(elects(CUT_OFF, [1.1 * LIFETIME_MS, 1.1 * LIFETIME_MS])).toBe(true);
+describe('a new primary', () => {
+  it('G4: outlasts every view that was confirmed before its election', () => {
+    expect(mayOldPrimaryServeReads(viewOfWinner(CUT_OFF, LIFETIME_MS), NOW_MS)).toBe(true);
+    expect(mayOldPrimaryServeReads(viewOfWinner(CUT_OFF, 1.1 * LIFETIME_MS), NOW_MS)).toBe(false);
   });
 
-  it('waits as well if it accepts data loss', () => {
-    const intent = { kind: 'failover', id: 'a', fromTerm: 7, to: null, acceptDataLoss: true } as never;
-    expect(elects(CUT_OFF, [LIFETIME_MS], { intent })).toBe(false);
-    expect(elects(CUT_OFF, [1.1 * LIFETIME_MS], { intent })).toBe(true);
+  it('waits for the last primary that routers have used, although a later one has stopped', () => {
+    const before = [DEFAULT_RULE, { ...DEFAULT_RULE, primary: 'n2' }];
+    expect(mayOldPrimaryServeReads(viewOfWinner(CUT_OFF, 0, replica(), before), NOW_MS)).toBe(true);
   });
 
   it.each([
-    ['has crashed, and has promised the term', report('n1', CRASHED, { promisedTerm: 8 }), true],
-    ['has lost its data', report('n1', { kind: 'absent' }, { promisedTerm: 8 }), true],
-    ['has crashed, and may be restarted', report('n1', CRASHED), false],
-    ['is being started', report('n1', CRASHED, { promisedTerm: 8, operation: { kind: 'starting' } }), false],
-    ['has yet to be fenced', report('n1', primary(), { promisedTerm: 8 }), false],
-  ])('ends at once if the old primary %s: %#', (_, oldPrimary, isElected) => {
-    expect(elects(oldPrimary, [0, 0])).toBe(isElected);
+    ['has crashed, and has promised the term', report('n1', CRASHED, { promisedTerm: 8 }), false],
+    ['has lost its data', report('n1', { kind: 'absent' }, { promisedTerm: 8 }), false],
+    ['has crashed, and may be restarted', report('n1', CRASHED), true],
+    ['is being started', report('n1', CRASHED, { promisedTerm: 8, operation: { kind: 'starting' } }), true],
+    ['has yet to be fenced', report('n1', primary(), { promisedTerm: 8 }), true],
+  ])('waits, or not, if the old primary %s', (_, oldPrimary, waits) => {
+    expect(mayOldPrimaryServeReads(viewOfWinner(oldPrimary, 0), NOW_MS)).toBe(waits);
   });
 
-  it('does not wait for a primary that routers have never used', () => {
-    expect(elects(CUT_OFF, [0, 0], { rule: { ...DEFAULT_RULE, established: false } })).toBe(true);
+  it.each([
+    ['has stopped', { ...CRASHED, crashed: false, timeline: 5 }, 'start-primary'],
+    ['runs', primary({ timeline: 5, synchronousNames: 'ANY 1 (understudy_nobody)' }), 'begin-confirm'],
+  ])('that %s after its promotion takes no step towards a commit during the wait', (_, server, step) => {
+    const stepsAfter = (ageMs: number) =>
+      decideNextActions(viewOfWinner(CUT_OFF, ageMs, server as never), NOW_MS).map(({ action }) => action.kind);
+    expect(stepsAfter(LIFETIME_MS)).not.toContain(step);
+    expect(stepsAfter(1.1 * LIFETIME_MS)).toContain(step);
+  });
+
+  it('is not taken for stalled while it waits for views with a long lifetime', () => {
+    const stepsAfter = (ageMs: number) => {
+      const view = viewOfWinner(CUT_OFF, ageMs);
+      const own = report('n2', replica(), { promisedTerm: 8, operation: { kind: 'promoting' }, noProgressMs: ageMs });
+      const waiting = {
+        ...view,
+        config: { ...view.config, viewLifetimeMs: 600_000 },
+        members: { ...view.members, n2: { report: own, lastSeenAtMs: NOW_MS } },
+        local: {
+          ...view.local,
+          busy: true,
+          startedAtMs: -1e9,
+          observed: { ...view.local.observed, primaryActiveAtMs: -1e9 },
+        },
+      };
+      return decideNextActions(waiting, NOW_MS).map(({ action }) => action.kind);
+    };
+    expect(stepsAfter(630_000)).toEqual([]);
+    expect(stepsAfter(1_200_000)).toEqual(['change-store']);
   });
 });
 

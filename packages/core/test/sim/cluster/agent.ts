@@ -4,12 +4,7 @@
 import type { ClusterState, MemberId, MemberOperation, MemberReport } from '../../../src/cluster/index.ts';
 import { parseReplicaApplicationName } from '../../../src/cluster/index.ts';
 import type { AgentDecision, AgentView, LocalAgentState, ObservedMember } from '../../../src/failover/index.ts';
-import {
-  getActivePrimary,
-  isStreamingInTerm,
-  updateLocalMember,
-  updateObservedMember,
-} from '../../../src/failover/index.ts';
+import { getActivePrimary, isStreamingInTerm, updateObservedMember } from '../../../src/failover/index.ts';
 import type { SimWorld } from '../world.ts';
 import { SimActionExecutor } from './action-executor.ts';
 import { SimPeerProbe } from './peer-probe.ts';
@@ -306,7 +301,7 @@ export class SimAgent {
 
   #view(): AgentView {
     const report = this.#report();
-    this.members[this.id] = updateLocalMember(this.members[this.id], report, this.monotonicMs);
+    this.members[this.id] = { report, lastSeenAtMs: this.monotonicMs };
     const local: LocalAgentState = {
       promisedTerm: this.promised,
       busy: this.operation !== null,
