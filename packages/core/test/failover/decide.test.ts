@@ -1048,3 +1048,22 @@ describe('bootstrap', () => {
     expect(kinds({ self: 'n1', reports: two, state })).toEqual(['alarm several-data-directories']);
   });
 });
+
+describe('the promotion point', () => {
+  const reports = [report('n1', stopped(true), { promisedTerm: 8 }), vote('n2'), vote('n3')];
+  const electUnder = (rule: ClusterState['rule']) =>
+    nextState({ self: 'n2', reports, state: { ...ELECTION, rule } }).rule;
+
+  it('is the end of the WAL of the winner, with the standbys that can reach it', () => {
+    expect(electUnder(DEFAULT_RULE)?.promotion).toEqual({ term: 8, timeline: 4, lsn: '0/3E8', standbys: ['n3'] });
+  });
+
+  it.each([{ established: false }, { protectionGap: { settings: 'fsync on n1' } }])(
+    'is not recorded after %o',
+    change => {
+      expect(electUnder({ ...DEFAULT_RULE, ...change })).toEqual(
+        expect.not.objectContaining({ promotion: expect.anything() }),
+      );
+    },
+  );
+});

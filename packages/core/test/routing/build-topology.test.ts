@@ -233,6 +233,16 @@ describe('a replica', () => {
     expect(topology({ state, ...n2(streaming('n2', { timeline: 3 })) }).replicas[0]).toEqual(server('n2', 3));
   });
 
+  test('G20: serves reads during a promotion if its WAL leads to the promotion point, on the new timeline', () => {
+    const promotion = { term: 7, timeline: 3, lsn: '0/400', standbys: ['n2'] };
+    const voter = (id: MemberId) => report(id, replica({ timeline: 3 }));
+    const during = topology({
+      state: { rule: { ...DEFAULT_RULE, established: false, promotion } },
+      reports: { n1: voter('n1'), n2: voter('n2'), n3: voter('n3') },
+    });
+    expect(during).toMatchObject({ replicas: [server('n2')], history: [{ timeline: 3, endLsn: 1024n }] });
+  });
+
   test('serves no reads until the rule is established, because its data could still be lost', () => {
     expect(ids(topology({ state: { rule: { ...DEFAULT_RULE, established: false } } }))).toEqual([]);
   });

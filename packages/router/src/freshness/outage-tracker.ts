@@ -1,8 +1,8 @@
 // Gets floors from a quorum of replicas while the primary does not answer, and keeps the `PrimaryOutage` from which
 // `decideOutageRule` follows. `core/src/failover/election/quorum-read.ts` has the argument.
 //
-// A quorum read takes the ID of a probe, and answers that probe in the primary's place. One is in flight at a time, and
-// it serves all reads that began before it.
+// A quorum read takes the ID of a probe, and answers that probe in the primary's place. It serves all reads that began
+// before it.
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -15,10 +15,14 @@ import {
   type QuorumReadResult,
   recordProbeSent,
 } from '@understudy/core/routing';
+import { raceTimeout } from '@understudy/os';
 import type { SharedCommitCounter } from './shared-commit-counter.ts';
 
 /** The store also carries the election, so quorum reads begin at most this often. */
 const MIN_QUORUM_READ_INTERVAL_MS = 5;
+/** A client that arrives during a slow quorum read would otherwise wait for two of them in a row. */
+const OVERLAP_AFTER_MS = 50;
+const MAX_QUORUM_READS = 4;
 
 /** Implemented by `PositionTracker`. */
 export interface OutageTrackerOwner {
@@ -43,9 +47,11 @@ export class OutageTracker {
   readonly #readQuorum: () => Promise<QuorumReadResult>;
   readonly #commits: SharedCommitCounter;
   #longTimer: NodeJS.Timeout | undefined;
-  #isReading = false;
+  readonly #reads = new Set<Promise<void>>();
+  #isStartingReads = false;
   #isReadWanted = false;
   #lastSentId = 0;
+  #lastEndedId = 0;
 
   constructor(owner: OutageTrackerOwner, readQuorum: () => Promise<QuorumReadResult>, commits: SharedCommitCounter) {
     this.#owner = owner;
@@ -78,34 +84,41 @@ export class OutageTracker {
 
   /** During an outage, ensures that a quorum read with this probe ID or a later one is made. */
   requestProbe(probeId: number = nextProbeId(this.#owner.probes)): void {
-    if (this.outage === null || (this.#isReading && probeId <= this.#lastSentId)) return;
+    if (this.outage === null || (this.#reads.size > 0 && probeId <= this.#lastSentId)) return;
     this.#isReadWanted = true;
-    if (!this.#isReading) void this.#readWhileWanted();
+    if (!this.#isStartingReads) void this.#readWhileWanted();
   }
 
   async #readWhileWanted(): Promise<void> {
-    this.#isReading = true;
+    this.#isStartingReads = true;
     while (this.#isReadWanted && this.outage !== null) {
       this.#isReadWanted = false;
-      const [probeId, startedAtMs] = [recordProbeSent(this.#owner.probes), performance.now()];
-      this.#lastSentId = probeId;
-      const result = this.#coverUnreplicatedCommits(await this.#readQuorum());
-      if (this.outage === null) break;
-      if ('floor' in result) this.#owner.onQuorumFloor(probeId, result.floor, startedAtMs);
-      else this.obstacle = result.obstacle;
-      const quorum = 'floor' in result ? 'reached' : 'missing';
-      if (quorum !== this.outage.quorum) this.#change({ quorum });
-      this.checkReplicas();
-      await sleep(Math.max(0, startedAtMs + MIN_QUORUM_READ_INTERVAL_MS - performance.now()));
+      const read = this.#read().finally(() => this.#reads.delete(read));
+      this.#reads.add(read);
+      await Promise.all([raceTimeout(read, OVERLAP_AFTER_MS), sleep(MIN_QUORUM_READ_INTERVAL_MS)]);
+      if (this.#reads.size === MAX_QUORUM_READS) await Promise.race(this.#reads);
     }
-    this.#isReading = false;
+    this.#isStartingReads = false;
+  }
+
+  async #read(): Promise<void> {
+    const [probeId, startedAtMs] = [recordProbeSent(this.#owner.probes), performance.now()];
+    this.#lastSentId = probeId;
+    const result = this.#coverUnreplicatedCommits(await this.#readQuorum());
+    if (this.outage === null || probeId < this.#lastEndedId) return;
+    this.#lastEndedId = probeId;
+    if ('floor' in result) this.#owner.onQuorumFloor(probeId, result.floor, startedAtMs);
+    else this.obstacle = result.obstacle;
+    const quorum = 'floor' in result ? 'reached' : 'missing';
+    if (quorum !== this.outage.quorum) this.#change({ quorum });
+    this.checkReplicas();
   }
 
   /** A quorum need not have a commit that waited for no standby, so only the primary's position can cover one. */
   #coverUnreplicatedCommits(result: QuorumReadResult): QuorumReadResult {
     if ('obstacle' in result) return result;
     const { count, floor } = this.#commits.covered;
-    // An established term has all that has survived of the earlier timelines.
+    // A floor on a new timeline lies past all that has survived of the earlier ones.
     const isCovered = floor.timeline < result.floor.timeline || floor.lsn <= result.floor.lsn;
     return isCovered && count === this.#commits.unreplicatedCount
       ? result

@@ -14,7 +14,7 @@ import {
 } from '@understudy/core/cluster';
 import { computeQuorumFloor, findQuorumReadObstacle, type WalEndAnswer } from '@understudy/core/failover';
 import type { QuorumReadResult } from '@understudy/core/routing';
-import { raceTimeout, shareNextRun } from '@understudy/os';
+import { raceTimeout } from '@understudy/os';
 import { UNSAFE_COMMIT_DEFAULTS_SQL } from '@understudy/postgres/config';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import {
@@ -47,14 +47,14 @@ type Answer = WalEndAnswer & { readonly hasLoweredDefault: boolean };
 
 /** One worker's quorum reads. It has a connection to each member that it has recently asked. */
 export class QuorumReader {
-  readonly #readStore: Store['read'];
+  readonly #store: Pick<Store, 'read'>;
   readonly #options: () => ProxyOptions;
   readonly #connections = new Map<string, Promise<BackendConnection>>();
   #idleTimer: NodeJS.Timeout | null = null;
 
   /** @param options Returns the current options, since passwords and certificates are rotated. */
   constructor(store: Pick<Store, 'read'>, options: () => ProxyOptions) {
-    this.#readStore = shareNextRun(() => store.read());
+    this.#store = store;
     this.#options = options;
   }
 
@@ -67,8 +67,8 @@ export class QuorumReader {
     const knownObstacle = findQuorumReadObstacle(known, getReport);
     if (knownObstacle !== null) return { obstacle: knownObstacle };
     (this.#idleTimer ??= setTimeout(() => this.end(), IDLE_TIMEOUT_MS).unref()).refresh();
-    // The read may first have to wait for one that another caller has begun.
-    const current = await raceTimeout(this.#readStore(), 2 * STEP_TIMEOUT_MS).catch(() => null);
+    // The read may first have to wait for one that another worker has begun.
+    const current = await raceTimeout(this.#store.read(), 2 * STEP_TIMEOUT_MS).catch(() => null);
     if (current === null) return { obstacle: 'the store does not answer' };
     const obstacle = findQuorumReadObstacle(current.state, getReport);
     return obstacle === null ? await this.#askCohort(current.state, getReport) : { obstacle };
