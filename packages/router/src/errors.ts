@@ -234,6 +234,15 @@ export const transactionLostError = (reason: string): RouterFailure =>
     `It could not continue because ${reason}.`,
     'Run the transaction again.',
   );
+/** No connection was lost, so the client may go on as after any serialization failure. */
+export const replicaReadConflictError = (reason: string): RouterFailure =>
+  new RouterFailure({
+    severity: 'ERROR',
+    code: '40001',
+    message: 'could not serialize access after a read on a replica',
+    detail: `The transaction could not continue because ${reason}.`,
+    hint: 'Run the transaction again.',
+  });
 /** Like {@link transactionLostError}, for a transaction that no framework may run again by itself. */
 export const transactionWithEffectsLostError = (reason: string): RouterFailure =>
   error(

@@ -10,6 +10,7 @@ import { ConnectionRegistry } from './backend/connection-registry.ts';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
 import { CommitVisibility } from './freshness/commit-visibility.ts';
+import { ConfirmedReads } from './freshness/confirmed-reads.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { LookupServerChooser } from './freshness/lookup-servers.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
@@ -151,6 +152,7 @@ export class Router {
       freshness.recordCommit(createSessionConsistencyState());
       return freshness.createBarrier();
     });
+    const commitVisibility = new CommitVisibility(positions);
     this.context = {
       options,
       topologyTracker,
@@ -164,7 +166,8 @@ export class Router {
       lookupServers,
       speculativeReads: new SpeculativeReads(positions),
       sessionFloors: new SessionFloors(positions),
-      commitVisibility: new CommitVisibility(positions),
+      commitVisibility,
+      confirmedReads: new ConfirmedReads(positions, commitVisibility),
       stats,
       statementSampler: statements,
       peers: { broadcast: notifyRouters },

@@ -273,6 +273,8 @@ class Connection implements FrameHandler {
   hasEarlyBegin = false;
   /** True from {@link beginEarly} until the connection returns to its pool. */
   wasBegunEarly = false;
+  /** True if the backend may have cached plans with index-only scans. */
+  hasIndexOnlyPlans = true;
   isLost = false;
 
   private constructor(options: BackendConnectOptions, { socket, parameters, key, salt = null }: AuthenticatedSocket) {
@@ -392,6 +394,10 @@ class Connection implements FrameHandler {
     this.isNew = false;
     this.wasBegunEarly = false;
     this.statementCache.onRelease();
+  }
+
+  recordIndexOnlyPlans(mayHavePlans: boolean): void {
+    this.hasIndexOnlyPlans = mayHavePlans;
   }
 
   /** Updates {@link leftovers}. */

@@ -23,6 +23,7 @@ import { findUnnoticedWrites } from '../replay/unnoticed-writes.ts';
 import { type ClientRequest, getCommitOrRollback, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/description/statements.ts';
+import { usesTransactionTime } from '../requests/description/transaction-time.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import { classifyAfterLostWrite } from '../state/failed-transaction.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
@@ -235,6 +236,8 @@ export class SessionContinuity {
           if (transaction.loss === null) state.recordStuckTransaction();
           return { kind: 'failed', reason: 'its snapshot does not exist there' };
         }
+        if (this.#hasUsedTimeAfterChangedRead(transaction))
+          return { kind: 'failed', reason: 'its now() would be later than its reads' };
         // The statement that had failed the original transaction may have been a read that the replay skipped.
         if (state.status === 'E') await forceTransactionIntoFailedState(connection);
         return outcome;
@@ -247,6 +250,13 @@ export class SessionContinuity {
         request.progress.recordAttempt({ kind: 'no-connection' });
         return request.progress.isOutOfConnectAttempts ? { kind: 'failed', reason: outcome.cause.message } : null;
     }
+  }
+
+  #hasUsedTimeAfterChangedRead({ leading, recordedRequests }: OpenTransaction): boolean {
+    const { snapshot } = this.#components.catalog.lookup;
+    return (
+      leading.changedRead !== null && recordedRequests.some(({ request }) => usesTransactionTime(request, snapshot))
+    );
   }
 
   /** The backend is cancelled as well, because it does not notice a closed connection while it waits for a lock. */

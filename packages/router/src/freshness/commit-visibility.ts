@@ -10,7 +10,9 @@ import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { backoffMs, parseLsn } from '@understudy/core/cluster';
 import { currentTimeline, filterRunning, hasReachedLsnFloor, type Topology } from '@understudy/core/routing';
+import { raceTimeout } from '@understudy/os';
 import type { BackendConnection } from '../backend/connection.ts';
+import { PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
 import { mayPipelineOwnStatements } from '../backend/preamble.ts';
 import { START_TIME_SQL, type WalPositionMonitor } from './position-monitor.ts';
@@ -39,8 +41,12 @@ const NO_PRIMARY: VisibilityOutcome = { kind: 'no-primary' };
 const failed = (reason: string): VisibilityOutcome => ({ kind: 'failed', reason });
 
 /** Selects a replica's start time, its replay position, and its commits that the primary's snapshot does not show. */
-const buildReplicaQuery = (snapshot: string): string =>
-  `SELECT ${START_TIME_SQL}, pg_last_wal_replay_lsn(), ARRAY(${selectHiddenCommits(`'${snapshot}'`)})`;
+const REPLICA_QUERY = new PreparedInternalQuery(
+  `SELECT ${START_TIME_SQL}, pg_last_wal_replay_lsn(), ARRAY(${selectHiddenCommits('(SELECT $1::pg_snapshot)')})`,
+);
+const ARE_VISIBLE = new PreparedInternalQuery(
+  'SELECT bool_and(pg_visible_in_snapshot(id, pg_current_snapshot())) FROM unnest((SELECT $1::xid8[])) id',
+);
 
 /** After a statement was followed by a move to the primary, this many of its runs prepare for one. */
 const TRACKED_RUNS = 100;
@@ -54,7 +60,14 @@ export interface ReplicaRead {
   readonly shown: ShownCommits | null;
 }
 
-const RUNNING_TRANSACTIONS = "FROM pg_locks WHERE locktype = 'transactionid' AND granted";
+/**
+ * Lists those of the transactions `$1`, or of all, that may have written their commit record but have not ended. A
+ * backend does not wait for a client, a lock, a timer or a table's file at that point.
+ */
+const MAY_BE_COMMITTING = new PreparedInternalQuery(`SELECT array_agg(transactionid) FROM pg_locks l
+  WHERE locktype = 'transactionid' AND granted AND ($1 = '' OR transactionid = ANY (nullif($1, '')::xid[]))
+    AND NOT EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = l.pid
+      AND (wait_event_type IN ('Client', 'Lock', 'Timeout') OR wait_event LIKE 'DataFile%'))`);
 
 /** One comparison of a replica with the primary. All transactions that ask before it starts use its result. */
 interface Comparison {
@@ -180,11 +193,15 @@ export class CommitVisibility {
    */
   async #findHiddenCommits(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<HiddenIds> {
     const monitor = this.#positions.getMonitor(replica.member);
-    if (monitor === null) return null;
-    const { snapshot } = await primary.probePrimary();
+    if (monitor === null || this.#positions.getSilentMs(replica.member) > 0) return null;
+    // An older snapshot only makes the list longer.
+    const since = this.#positions.primaryProber?.lastObservation ?? (await primary.probePrimary());
     const timeline = topology.replicas.find(({ id }) => id === replica.member)?.timeline;
-    const rows = await queryWithin(monitor, buildReplicaQuery(snapshot), REPLICA_TIMEOUT_MS);
-    const [startTime, lsn, ids] = rows[0] ?? [];
+    const rows = await raceTimeout(
+      monitor.run(REPLICA_QUERY, [since.snapshot]).catch(() => null),
+      REPLICA_TIMEOUT_MS,
+    );
+    const [startTime, lsn, ids] = rows?.[0] ?? [];
     if (startTime !== replica.startTime) return startTime === undefined ? null : RESTARTED;
     // The replica has been promoted, so it is its own primary.
     if (timeline === undefined) return '{}';
@@ -192,7 +209,10 @@ export class CommitVisibility {
     const hasDiverged =
       topology.term !== replica.term &&
       !hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
-    return hasDiverged ? null : (ids ?? '{}');
+    if (hasDiverged) return null;
+    const latest = this.#positions.primaryProber?.lastObservation;
+    const hidden = ids?.match(/\d+/g) ?? [];
+    return `{${hidden.length > 0 && latest?.backend === since.backend ? filterRunning(hidden, latest) : hidden}}`;
   }
 }
 
@@ -201,43 +221,29 @@ async function waitUntilVisible(
   ids: string,
   deadlineAtMs: number,
 ): Promise<VisibilityOutcome> {
-  const condition = `SELECT bool_and(pg_visible_in_snapshot(id, pg_current_snapshot())) FROM unnest('${ids}'::xid8[]) id`;
-  return ids === '{}' || (await pollUntilTrue(primary, condition, deadlineAtMs))
+  const areVisible = async (): Promise<boolean> => (await primary.run(ARE_VISIBLE, [ids]))[0]?.[0] === 't';
+  return ids === '{}' || (await pollUntilTrue(areVisible, deadlineAtMs))
     ? VISIBLE
     : failed('it has read on a replica, where commits are visible that no synchronous standby has acknowledged');
 }
 
 /**
  * Without the replica, any transaction that is running on the primary may be one whose commit the replica showed.
- * Returns true if all of them have ended in time.
+ * Returns true if each has ended in time, or was seen doing something else.
  */
 async function waitForRunningTransactions(primary: WalPositionMonitor): Promise<boolean> {
-  const ids = await queryValue(primary, `SELECT array_agg(transactionid) ${RUNNING_TRANSACTIONS}`);
-  const condition = `SELECT count(*) = 0 ${RUNNING_TRANSACTIONS} AND transactionid = ANY ('${ids}'::xid[])`;
-  return ids === null || (await pollUntilTrue(primary, condition, performance.now() + RUNNING_TRANSACTIONS_TIMEOUT_MS));
+  let ids = '';
+  const areNoneLeft = async (): Promise<boolean> => {
+    ids = (await primary.run(MAY_BE_COMMITTING, [ids]))[0]?.[0] ?? '';
+    return ids === '';
+  };
+  return await pollUntilTrue(areNoneLeft, performance.now() + RUNNING_TRANSACTIONS_TIMEOUT_MS);
 }
 
-async function pollUntilTrue(monitor: WalPositionMonitor, sql: string, deadlineAtMs: number): Promise<boolean> {
-  for (let retries = 0; (await queryValue(monitor, sql)) !== 't'; retries++) {
+async function pollUntilTrue(test: () => Promise<boolean>, deadlineAtMs: number): Promise<boolean> {
+  for (let retries = 0; !(await test()); retries++) {
     if (performance.now() >= deadlineAtMs) return false;
     await sleep(backoffMs(retries, 1, MAX_BACKOFF_MS));
   }
   return true;
-}
-
-const queryValue = async (monitor: WalPositionMonitor, sql: string): Promise<string | null> =>
-  (await monitor.query(sql))[0]?.[0] ?? null;
-
-/** Returns no rows if the query fails or takes longer than `timeoutMs`. */
-function queryWithin(monitor: WalPositionMonitor, sql: string, timeoutMs: number): Promise<(string | null)[][]> {
-  return new Promise(resolve => {
-    const timer = setTimeout(resolve, timeoutMs, []);
-    void monitor
-      .query(sql)
-      .catch(() => [])
-      .then(rows => {
-        clearTimeout(timer);
-        resolve(rows);
-      });
-  });
 }

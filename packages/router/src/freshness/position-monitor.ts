@@ -132,6 +132,11 @@ export class WalPositionMonitor {
     return this.#withTimeout(connection => connection.query(sql));
   }
 
+  /** Like {@link query}, for a statement that runs often. */
+  run(query: PreparedInternalQuery, parameters: readonly string[]): Promise<(string | null)[][]> {
+    return this.#withTimeout(connection => query.run(connection, parameters));
+  }
+
   /**
    * Returns the primary's snapshot and the end of its WAL. Rejects if the server is not a primary or does not respond
    * in time.

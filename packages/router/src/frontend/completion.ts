@@ -24,7 +24,7 @@ const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
  * Records what the session has now seen, so that its later reads see no older data, and updates the statistics. Call
  * this before the client gets the ReadyForQuery.
  *
- * @param isStandalone true if the client is in a transaction, but the server ran the read in autocommit mode
+ * @param standalone set if the client is in a transaction, but the server ran the read in autocommit mode
  * @param execution null if the server ran the read for another client, and so must not count it twice
  * @param description the request's, if the caller has it
  */
@@ -32,7 +32,7 @@ export function completeRequest(
   { context, state, readCounter }: SessionComponents<'context' | 'state' | 'readCounter'>,
   completion: CountedResponse,
   reason: RouteReason,
-  isStandalone: boolean,
+  standalone: { readonly digest: string | null } | null,
   execution: Execution | null,
   description?: RequestDescription,
 ): void {
@@ -44,7 +44,8 @@ export function completeRequest(
   if (onPrimary === null) freshness.recordReplicaRead(member, state.consistencyState);
   else if (!onPrimary.isOnlySetOrShow)
     freshness.recordPrimaryRead(state.consistencyState, onPrimary.mayWrite || state.transactionHasWritten);
-  if (isStandalone) state.applyStandaloneRead(request, completion.failed);
+  if (onPrimary === null) context.confirmedReads.record(state.unconfirmedReads, member);
+  if (standalone !== null) state.applyStandaloneRead(request, completion.failed, standalone.digest);
   if (execution === null) return void (stats.totals.sharedReads += 1);
 
   const nowMs = performance.now();

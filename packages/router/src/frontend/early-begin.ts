@@ -1,9 +1,8 @@
-// Keeps now() from being later than a transaction's reads on replicas. A job that reads the changed rows and then
-// stores now() as its mark would otherwise skip the rows that arrive in between.
+// Spares a transaction the verification of its reads (replay/verify-reads.ts), by sending its BEGIN to the primary ahead
+// of them. The BEGIN runs on a connection that the session reserves, while the reads still run on replicas.
 //
-// now() is the time at which the primary got the BEGIN. The router therefore sends the BEGIN ahead, on a connection
-// that it reserves, while the reads still run on replicas. It does so before a read that is new, or that a statement
-// naming the time has recently followed, and for any transaction that has been open for a second.
+// That costs the primary a little, so it is done only before a read that is new or expensive, that a write usually
+// follows, or that has preceded a use of the time, and for any transaction that has been open for a second.
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -15,6 +14,7 @@ import { append, EMPTY_LIST } from '../backend/deque.ts';
 import { CatalogCache } from '../catalog/catalog-cache.ts';
 import { ANY_LANE_READ } from '../lanes/lane-checkout.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { namesTransactionTime } from '../requests/description/transaction-time.ts';
 import { describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { type OpenTransaction } from '../state/open-transaction.ts';
@@ -33,6 +33,13 @@ interface Components {
 const NEW_READ_RUNS = 3;
 /** After a statement that names the time has followed a read, the read is protected for this many runs. */
 const PROTECTED_RUNS = 1_000;
+/** A write adds this much to the score of each earlier read, and each run subtracts one. */
+const WRITE_SCORE = 3;
+const MIN_WRITE_SCORE = 6;
+/** The score must outlast the runs of many transactions that have yet to write. */
+const MAX_WRITE_SCORE = 256;
+/** A second run of a slower read would cost the primary more than a BEGIN. */
+const MAX_VERIFIED_READ_MS = 50;
 const MAX_UNPROTECTED_MS = 1_000;
 /** A read waits this long for the primary's answer to the BEGIN. */
 const BEGIN_TIMEOUT_MS = 1_000;
@@ -45,7 +52,8 @@ interface LeadingReads {
   statements: readonly StatementRunStats[];
   /** The BEGIN is attempted once. */
   hasTried: boolean;
-  /** True if the time is expected. Otherwise the BEGIN gives way to clients that wait for a connection. */
+  hasWritten: boolean;
+  /** True if a write or the time is expected. Otherwise the BEGIN gives way to clients that wait for a connection. */
   isNeeded: boolean;
 }
 
@@ -63,6 +71,18 @@ export class EarlyBegin {
    * the read again after the promise, and the read may then need the primary.
    */
   beforeRead(request: ClientRequest, transaction: OpenTransaction): Promise<void> | null {
+    const begun = this.#beginIfExpected(request, transaction);
+    if (begun === null && this.#components.backends.reserved === null)
+      transaction.leading.recordUnprotectedRead(request);
+    return begun;
+  }
+
+  /** Has the BEGIN precede this read from now on. */
+  protect({ texts }: ClientRequest): void {
+    for (const { runStats } of texts) runStats.precedesTimeUntilRun = Number.POSITIVE_INFINITY;
+  }
+
+  #beginIfExpected(request: ClientRequest, transaction: OpenTransaction): Promise<void> | null {
     const statement = request.texts[0]?.runStats;
     if (statement === undefined) return null;
     if (this.#reads?.transaction !== transaction) this.end();
@@ -72,18 +92,24 @@ export class EarlyBegin {
       startedAtMs,
       statements: EMPTY_LIST,
       hasTried: false,
+      hasWritten: false,
       isNeeded: false,
     });
-    if (reads.statements.length >= MAX_REMEMBERED_READS || reads.statements.includes(statement)) return null;
+    const isFull = reads.statements.length >= MAX_REMEMBERED_READS;
+    if (reads.statements.includes(statement) || (isFull && statement.precedesTimeUntilRun !== Infinity)) return null;
     reads.statements = append(reads.statements, statement);
-    const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
-    reads.isNeeded ||= precedesTime;
-    if (!precedesTime && (reads.hasTried || statement.leadingRunCount > NEW_READ_RUNS)) return null;
     const { context, backends } = this.#components;
+    const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
+    const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE;
+    statement.leadsToWriteScore = Math.max(0, statement.leadsToWriteScore - 1);
+    const isNeeded = (precedesTime || precedesWrite) && context.positions.view.outage.primaryAnswers;
+    const isUseful = statement.leadingRunCount <= NEW_READ_RUNS || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
+    reads.isNeeded ||= isNeeded;
+    if (backends.reserved !== null || (!isNeeded && (reads.hasTried || !isUseful))) return null;
     const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
     const primary = backends.getPrimaryPool()?.key.server;
     return (primary ? context.lookupServers.unlessAvoided(primary, begun).catch(() => undefined) : begun).then(() => {
-      if (precedesTime && backends.reserved === null)
+      if (isNeeded && backends.reserved === null)
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('transaction-time') });
     });
   }
@@ -94,8 +120,14 @@ export class EarlyBegin {
     const { state, backends } = this.#components;
     if (reads?.transaction !== state.transaction) return this.end();
     if (namesTransactionTime(request)) {
-      for (const each of reads.statements) each.precedesTimeUntilRun = each.leadingRunCount + PROTECTED_RUNS;
+      for (const each of reads.statements)
+        each.precedesTimeUntilRun = Math.max(each.precedesTimeUntilRun, each.leadingRunCount + PROTECTED_RUNS);
       reads.transaction.recordTimeAfterReads();
+    }
+    if (!reads.hasWritten && describeRequest(request).mayWrite) {
+      reads.hasWritten = true;
+      for (const each of reads.statements)
+        each.leadsToWriteScore = Math.min(MAX_WRITE_SCORE, each.leadsToWriteScore + WRITE_SCORE);
     }
     reads.hasTried = true;
     const { reserved } = backends;

@@ -36,6 +36,7 @@ import {
   EXPORT_BYTES,
   hasFailedInParseAnalysis,
   type InFlightRequest,
+  isLongScan,
   isPreResultMessage,
   wasConvertedToExtendedProtocol,
 } from '../state/in-flight-request.ts';
@@ -386,6 +387,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   #onReady(entry: Entry): void {
     const { connection } = entry;
     this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
+    if (isLongScan(entry)) this.markForRetry({ kind: 'long-scan' });
     if (entry.willRetry) {
       this.shift();
       this.#retrying.push(entry.request);
@@ -401,6 +403,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     this.#releaseCommandComplete(entry);
     this.#sendWithheld(entry);
     this.shift();
+    if (this.size > 0) (this.head as Entry).startedAtMs = performance.now();
     this.#observer.onResponseComplete(entry, connection.status);
     if (entry.request.progress.isCanceled && !entry.failed && !entry.request.hasNextPart) this.hasOutlivedCancel = true;
     if (entry.replacementError !== null) {

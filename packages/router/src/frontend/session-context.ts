@@ -5,6 +5,7 @@ import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';
 import type { CommitVisibility } from '../freshness/commit-visibility.ts';
+import type { ConfirmedReads } from '../freshness/confirmed-reads.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
 import type { LookupServers } from '../freshness/lookup-servers.ts';
 import type { PositionTracker } from '../freshness/position-tracker.ts';
@@ -88,6 +89,7 @@ export interface SessionContext {
   readonly readCosts: ReadCosts;
   readonly sessionFloors: SessionFloors;
   readonly commitVisibility: CommitVisibility;
+  readonly confirmedReads: ConfirmedReads;
   readonly stats: RouterCounters;
   readonly statementSampler: Readonly<StatementSampler>;
   readonly adminTables: AdminTableProvider;

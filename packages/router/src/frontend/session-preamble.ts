@@ -4,6 +4,7 @@ import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
 import { mayApplyInPreamble, recordRefusal } from '../backend/preamble.ts';
+import { mustVerifyReads } from '../replay/verify-reads.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SessionComponents } from './session-components.ts';
 import { canOpenInPreamble } from './transaction-opening.ts';
@@ -41,7 +42,8 @@ export class SessionPreamble {
       !(connection.role === 'primary' && this.keepsPrimary) &&
       !state.settings.receivesLogMessages &&
       (state.status === 'I' || canOpenInPreamble(state, request)) &&
-      mayApplyInPreamble(connection, state.settings.current)
+      mayApplyInPreamble(connection, state.settings.current) &&
+      !mustVerifyReads(state, request, connection)
     );
   }
 

@@ -14,8 +14,7 @@
 import { performance } from 'node:perf_hooks';
 import { mayUsePrimary, routeReason } from '@understudy/core/routing';
 import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/sql';
-import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
-import type { BackendConnection } from '../backend/connection.ts';
+import { FrontendMessageType } from '@understudy/wire';
 import { type DequeView } from '../backend/deque.ts';
 import { fetchSnapshot } from '../backend/snapshot.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
@@ -24,15 +23,13 @@ import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
-import { EXPORT_BYTES } from '../state/in-flight-request.ts';
+import { EXPORT_BYTES, type InFlightRequest, LONG_READ_MS } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { SessionContext } from './session-context.ts';
 
 /** A read that can reach more partitioned tables, such as one in each tenant's schema, would take too many locks. */
 const MAX_PARTITIONED_TABLES = 100;
-/** A read or a transaction counts as long from this duration on. */
-const LONG_READ_MS = 1_000;
 /** Looking up any table by name reads the pending invalidations (relation_openrv_extended in relation.c). */
 const READ_INVALIDATIONS_SQL = 'SELECT FROM pg_catalog.pg_am WHERE false';
 /** Returns no rows, and is allowed on any server and in any transaction. */
@@ -49,6 +46,23 @@ const parsesItsOnlyQuery = ({ messages, statements, texts }: ClientRequest): boo
 const isStreamed = (request: ClientRequest): boolean =>
   request.statements.some(({ kind }) => kind === 'copy') ||
   (!request.complete && describeRequest(request).mayFetchFromPortalLater);
+
+/** See session/plan/index-only-scans.ts. A change of the setting does not affect the plans that a backend has cached. */
+function disableIndexOnlyScans({ request, connection, statusBefore }: InFlightRequest): void {
+  if (connection.hasIndexOnlyPlans) {
+    connection.recordIndexOnlyPlans(false);
+    const onDone = (ok: boolean): void => void (ok || connection.recordIndexOnlyPlans(true));
+    sendInternalExtendedCommand('DISCARD PLANS', connection, { isInternal: true, onDone });
+  }
+  // Outside a transaction block, SET LOCAL works, but logs a warning. The function takes a snapshot.
+  const isInBlock = statusBefore === 'T' || describeRequest(request).mustRunBeforeFirstSnapshot;
+  sendInternalExtendedCommand(
+    isInBlock
+      ? 'SET LOCAL enable_indexonlyscan = off'
+      : "SELECT pg_catalog.set_config('enable_indexonlyscan', 'off', true)",
+    connection,
+  );
+}
 
 interface Dependencies {
   readonly context: SessionContext;
@@ -165,9 +179,12 @@ export class SnapshotProtection {
     request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
   }
 
-  /** Queues the commands that must precede the request's messages on a replica. `status` is the backend's. */
-  beforeSend(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): void {
+  /** Queues the commands that must precede the request's messages on a replica. */
+  beforeSend(entry: InFlightRequest): void {
+    const { request, connection, statusBefore: status, indexOnlyScans } = entry;
     const { transaction } = this.#dependencies.state;
+    if (indexOnlyScans === 'if-short') connection.recordIndexOnlyPlans(true);
+    if (indexOnlyScans === 'off' && request.progress.sentMessageCount === 0) disableIndexOnlyScans(entry);
     if (status === 'T' && this.#outlivesStatement(request))
       this.#first ??= { texts: request.texts, sentAtMs: performance.now() };
     if (status === 'E' || !this.#runsQueries(request) || describeRequest(request).mustRunBeforeFirstSnapshot) return;
@@ -179,7 +196,12 @@ export class SnapshotProtection {
         connection,
       );
     // After an Execute, PostgreSQL 18 commits a simple Query only if that has several statements.
-    if (tables.length > 0 && status === 'I' && request.kind === 'query' && request.statements.length === 1)
+    if (
+      (tables.length > 0 || indexOnlyScans === 'off') &&
+      status === 'I' &&
+      request.kind === 'query' &&
+      request.statements.length === 1
+    )
       request.progress.addInternalCommands(() => [NO_OP_SQL]);
     const mayReusePlan =
       connection.status === 'T' && transaction?.hasRunQuery && !this.#hasTransactionSnapshot(request);

@@ -63,6 +63,7 @@ export function prependBeginToNextRequest(
   handler?: ResponseHandler,
 ): void {
   if (connection.takeEarlyBegin()) return;
+  if (connection.role === 'primary') transaction.leading.recordLateBegin();
   for (const statement of transaction.getBeginStatements(connection.role))
     prependStatement(connection, statement, handler);
 }

@@ -7,20 +7,20 @@
 // differs, the caller discards the connection and the client gets a serialization failure (40001).
 //
 // Two adjustments avoid needless mismatches. First, INSERTs reuse their original sequence values. Second, at READ
-// COMMITTED, plain reads before the first write are skipped, because each had its own snapshot.
+// COMMITTED, plain reads before the first write are skipped, because each had its own snapshot. They matter only
+// to a transaction that uses its start time; see verify-reads.ts.
 //
 // `decideContinuity` decides whether a transaction is replayed, and whether equal responses suffice to continue it.
 
 import { behavesAsReadCommitted, isTransactionIndependentRead, type Statement } from '@understudy/sql';
-import { BackendMessageType } from '@understudy/wire';
-import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import type { BackendConnection } from '../backend/connection.ts';
 import { prependBeginToNextRequest } from '../frontend/transaction-opening.ts';
-import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { type SendContext, sendRequest } from '../requests/send-request.ts';
+import { type SendContext } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
-import { addErrorToDigest, ResponseDigest } from './response-digest.ts';
+import { type OnDifference, type ReplayOutcome, replayBatch } from './replay-batch.ts';
 import { advanceSequencesPast, type RewrittenInsert, rewriteInsertsToReuseSequenceValues } from './sequence-values.ts';
+import { verifyReads } from './verify-reads.ts';
 
 const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
@@ -28,16 +28,6 @@ const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::p
 export async function forceTransactionIntoFailedState(connection: BackendConnection): Promise<void> {
   if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
 }
-
-/** Result of replaying a transaction on another server. */
-export type ReplayOutcome =
-  /** Every response matched, so the transaction can continue. */
-  | { readonly kind: 'same' }
-  /** A response differed. `index` is the request's position in {@link OpenTransaction.recordedRequests}. */
-  | { readonly kind: 'differs'; readonly index: number }
-  | { readonly kind: 'lost'; readonly cause: Error };
-
-type OnDifference = 'stop' | 'finish';
 
 /**
  * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
@@ -78,6 +68,8 @@ export async function replayTransaction(
       );
       if (purpose === 'end' || (behavesAsReadCommitted(isolation?.[0]) && !mayChangeModes))
         recordedRequests = dropLeadingReads(recordedRequests);
+      if (purpose === 'continue' && connection.role === 'primary' && behavesAsReadCommitted(isolation?.[0]))
+        await verifyReads(transaction, connection, sendContext);
     }
   } catch (error) {
     return { kind: 'lost', cause: error as Error };
@@ -143,66 +135,4 @@ function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly Record
       !request.texts.every(text => isTransactionIndependentRead(text.parsed)) ||
       describeRequest(request).mayFetchFromPortalLater,
   );
-}
-
-function replayBatch(
-  requests: readonly ClientRequest[],
-  recorded: readonly RecordedRequest[],
-  connection: BackendConnection,
-  sendContext: SendContext,
-  onDifference: OnDifference,
-): Promise<ReplayOutcome> {
-  return new Promise(resolve => {
-    const giveBack = connection.lendTo(
-      new ReplayVerifier(recorded, onDifference, outcome => {
-        giveBack();
-        resolve(outcome);
-      }),
-    );
-    // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
-    for (const request of requests) {
-      request.progress.markSent(0);
-      sendRequest(request, connection, sendContext);
-    }
-    connection.flush();
-  });
-}
-
-/** Owns the connection during a replay, and compares each response's digest with the recorded one. */
-class ReplayVerifier implements BackendConnectionOwner {
-  readonly #recorded: readonly RecordedRequest[];
-  readonly #onOutcome: (outcome: ReplayOutcome) => void;
-  readonly #onDifference: OnDifference;
-  #outcome: ReplayOutcome = { kind: 'same' };
-  #index = 0;
-  #digest = new ResponseDigest();
-
-  constructor(
-    recorded: readonly RecordedRequest[],
-    onDifference: OnDifference,
-    onOutcome: (outcome: ReplayOutcome) => void,
-  ) {
-    this.#onDifference = onDifference;
-    this.#recorded = recorded;
-    this.#onOutcome = onOutcome;
-  }
-
-  onResponse(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
-    if (type === BackendMessageType.errorResponse) addErrorToDigest(this.#digest, chunk, start, end);
-    else if (type !== BackendMessageType.readyForQuery) this.#digest.add(chunk, start, end);
-    else this.#finishRequest();
-  }
-
-  #finishRequest(): void {
-    if (this.#outcome.kind === 'same' && this.#digest.value !== this.#recorded[this.#index]?.digest)
-      this.#outcome = { kind: 'differs', index: this.#index };
-    this.#digest = new ResponseDigest();
-    this.#index += 1;
-    const stops = this.#outcome.kind === 'differs' && this.#onDifference === 'stop';
-    if (stops || this.#index === this.#recorded.length) this.#onOutcome(this.#outcome);
-  }
-
-  onLost(_from: BackendConnection, cause: Error): void {
-    this.#onOutcome({ kind: 'lost', cause });
-  }
 }

@@ -16,11 +16,15 @@ const INTERNAL_STATEMENT_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
  * Sends an internal command in the middle of an extended-protocol request. The command uses its own statement and
  * portal name, so that the client's unnamed statement and portal survive.
  */
-export function sendInternalExtendedCommand(command: string, connection: BackendConnection): void {
+export function sendInternalExtendedCommand(
+  command: string,
+  connection: BackendConnection,
+  handler: ResponseHandler = INTERNAL,
+): void {
   connection.exchange(frontend.encodeClose({ kind: 'statement', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
   connection.exchange(frontend.encodeParse(INTERNAL_STATEMENT_NAME, command), INTERNAL);
   connection.exchange(frontend.encodeBind(INTERNAL_STATEMENT_NAME, INTERNAL_STATEMENT_NAME), INTERNAL);
-  connection.exchange(frontend.encodeExecute(INTERNAL_STATEMENT_NAME), INTERNAL);
+  connection.exchange(frontend.encodeExecute(INTERNAL_STATEMENT_NAME), handler);
   connection.exchange(frontend.encodeClose({ kind: 'portal', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
 }
 

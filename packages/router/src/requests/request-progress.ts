@@ -40,6 +40,8 @@ export type AttemptOutcome =
   | { readonly kind: 'no-lane' }
   /** The read has left a lane because it is slow. It stays on its replica, so that a stall there can be proven. */
   | { readonly kind: 'slow'; readonly member: string; readonly ranMs: number }
+  /** The read was too long or too large for index-only scans. */
+  | { readonly kind: 'long-scan' }
   /** The read has left a replica that gave no response. `waitedMs` is 0 if the cause is known not to be its health. */
   | { readonly kind: 'moved'; readonly member: string; readonly waitedMs: number; readonly ranMs?: number }
   /** The identical read that this one waited for has no response for it. */
@@ -95,6 +97,7 @@ class Progress {
   /** Why the request must go to the primary. Null if a replica is still allowed. */
   primaryReason: RouteReason | null = null;
   needsDedicatedConnection = false;
+  isLongScan = false;
   /** True once the read has left a primary that did not answer. */
   hasLeftPrimary = false;
   /** True after a preamble has failed. The request then gets none. */
@@ -150,7 +153,11 @@ class Progress {
     this.wasStale = outcome.kind === 'stale';
     this.wasSkipped ||= outcome.kind === 'skipped';
     this.#mayHaveMissedCancel ||=
-      outcome.kind === 'moved' || outcome.kind === 'primary-away' || outcome.kind === 'skipped' || this.wasStale;
+      outcome.kind === 'moved' ||
+      outcome.kind === 'primary-away' ||
+      outcome.kind === 'skipped' ||
+      outcome.kind === 'long-scan' ||
+      this.wasStale;
     switch (outcome.kind) {
       case 'needs-primary':
         this.primaryReason = outcome.reason;
@@ -170,6 +177,9 @@ class Progress {
       case 'slow':
         this.earlierRunMs += outcome.ranMs;
         this.preferredReplicaId = outcome.member;
+        return;
+      case 'long-scan':
+        this.isLongScan = true;
         return;
       case 'lane-opened':
         this.preferredReplicaId = outcome.member;

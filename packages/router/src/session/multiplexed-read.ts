@@ -151,6 +151,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   }
 
   beforeLaneSend(connection: BackendConnection): void {
+    connection.recordIndexOnlyPlans(true);
     const read = this.#speculativeRead;
     if (read?.needsReport) this.#components.context.speculativeReads.shareReport(read, connection);
     for (const { request } of this.#components.state.transaction?.recordedRequests ?? EMPTY_LIST)
@@ -182,11 +183,12 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { request } = read;
     this.read = null;
     context.stats.totals.laneReads += 1;
+    const standalone = state.status === 'I' ? null : { digest: digestResponse(read.response) };
     if (request.effects.length > 0) {
       for (const name of describeRequest(request).checkout.definedSettingNames) state.customSettingNames.add(name);
-      state.transaction?.recordStandaloneSetup(request, digestResponse(read.response));
+      state.transaction?.recordStandaloneSetup(request, standalone!.digest);
     }
-    completeRequest(this.#components, read, state.lastRoute!.reason, state.status !== 'I', read);
+    completeRequest(this.#components, read, state.lastRoute!.reason, standalone, read);
     client.addResponse(read.response, state.status);
     this.#loop.resume();
   }

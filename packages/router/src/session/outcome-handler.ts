@@ -104,7 +104,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       this.#components,
       entry,
       entry.reason,
-      entry.isStandalone,
+      entry.isStandalone ? { digest: entry.digest?.value ?? null } : null,
       { sentAtMs, bytes, serviceMs },
       description,
     );
@@ -283,11 +283,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   onRowLimitExceeded({ request, connection, leadingPortal }: InFlightRequest): AttemptOutcome {
-    const { context } = this.#components;
+    const { context, snapshots } = this.#components;
     context.stats.countRetry('moved');
     if (leadingPortal !== 'paged') {
       void connection.cancel(context.options.connectTimeoutMs);
-      return { kind: 'needs-primary', reason: routeReason('no-standby-feedback') };
+      return context.topologyTracker.topology.exportObstacle === 'no-standby-feedback' && snapshots.mayDivert
+        ? { kind: 'needs-primary', reason: routeReason('no-standby-feedback') }
+        : { kind: 'long-scan' };
     }
     for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = true;
     return { kind: 'needs-primary', reason: routeReason('transaction-portal') };

@@ -16,7 +16,13 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
-import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
+import {
+  RouterFailure,
+  replicaReadConflictError,
+  standbyClusterWriteError,
+  tooManyPinsError,
+  transactionLostError,
+} from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -29,6 +35,7 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
 import type { RequestDescription } from '../requests/description/request-description.ts';
 import { pinsSessionToBackend } from '../requests/description/statements.ts';
+import { usesTransactionTime } from '../requests/description/transaction-time.ts';
 import type { RequestProgress } from '../requests/request-progress.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
@@ -57,6 +64,7 @@ type Components = SessionComponents<
 
 /** An outage is noticed about this long after it began, so a read has not necessarily run during that time. */
 const MAX_UNCOUNTED_RUN_MS = 300;
+const CATALOG_WAIT_MS = 2_000;
 
 /** Gets the session a connection to the primary, and sends requests on it. */
 export class PrimaryDispatcher {
@@ -202,6 +210,8 @@ export class PrimaryDispatcher {
         this.#sequenceWait = new SequenceWait(this.#components, this.#waiter, term);
       if (this.#sequenceWait.beforeRequest(plan) !== null) return 'blocked';
     }
+    const result = this.#refuseLateTime(request, last) ?? this.#awaitShownCommits(plan, last);
+    if (result !== null) return result;
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
@@ -214,6 +224,46 @@ export class PrimaryDispatcher {
     const mayVacuum = server !== null && request.statements[0]?.kind === 'utility';
     const feedback = mayVacuum ? this.feedback.beforeRequest(request) : null;
     return feedback === null || feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
+  }
+
+  /** Fails a request that may use a now() which is later than a read with another result; see verify-reads.ts. */
+  #refuseLateTime(request: ClientRequest, last: InFlightRequest | undefined): DispatchResult | null {
+    const { state, catalog, earlyBegin } = this.#components;
+    const read = state.transaction?.leading.changedRead;
+    if (!read || state.status !== 'T') return null;
+    const { mayWrite, mayUseTransactionTime } = describeRequest(request);
+    if (request.complete && !mayWrite && !mayUseTransactionTime) return null;
+    if (last !== undefined) return 'blocked';
+    // A new default does not make the catalog stale.
+    const isCurrent = catalog.confirmChangesUntil(read.arrivedAtMs);
+    if (!isCurrent && request.progress.claimCatalogWait())
+      return this.#waiter.blockOnCancellable(request, catalog.waitForLoad(CATALOG_WAIT_MS));
+    if (!usesTransactionTime(request, isCurrent ? catalog.lookup.snapshot : null)) return null;
+    earlyBegin.protect(read);
+    const failure = replicaReadConflictError('its now() is later than a read whose result has changed since');
+    return this.#waiter.blockOn(this.#waiter.abortStatement(request, failure));
+  }
+
+  /** Makes the request wait until the primary shows all that the session has read on replicas. */
+  #awaitShownCommits({ request, description }: RequestPlan, last: InFlightRequest | undefined): DispatchResult | null {
+    const { context, state, inFlight } = this.#components;
+    const { confirmedReads, topologyTracker } = context;
+    const { unconfirmedReads: reads, transaction } = state;
+    const mayWrite = description.mayWrite || !request.complete;
+    if (reads.size === 0 || !(mayWrite || description.takesSnapshot)) return null;
+    if (!['open', 'draining'].includes(topologyTracker.topology.primary.kind)) return null;
+    for (const { replica } of transaction?.replicaReads ?? []) confirmedReads.forget(reads, replica.member);
+    if (!confirmedReads.isInDoubt(reads, mayWrite)) return null;
+    if (last !== undefined) return 'blocked';
+    const confirmation = confirmedReads.confirm(reads, inFlight.beginOrContinueHold(request, context));
+    return this.#waiter.blockOnCancellable(
+      request,
+      confirmation.then(async reason => {
+        if (reason === null || !mayWrite) return;
+        for (const member of reads.keys()) confirmedReads.forget(reads, member);
+        await this.#waiter.abortStatement(request, replicaReadConflictError(reason));
+      }),
+    );
   }
 
   #checkOutAndSend(

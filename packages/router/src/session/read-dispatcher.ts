@@ -169,6 +169,11 @@ export class ReadDispatcher {
     replica: BackendConnection,
   ): DispatchResult | null {
     const { context, state, backends } = this.#components;
+    // The cancel of a discarded attempt must not reach the next one. The pool waits for it.
+    if (replica.pendingCancels.size > 0) {
+      backends.release(replica);
+      return null;
+    }
     const isFresh = context.freshness.canPipelineOn(replica.member, level, barrier, state.consistencyState);
     const speculativeRead = isFresh ? null : this.#sender.speculation.planOn(replica, plan.request, level);
     if (isFresh || speculativeRead !== null)
@@ -223,7 +228,10 @@ export class ReadDispatcher {
         // classification has missed.
         // No audit follows a read on a lane, so it would miss a library's temporary table.
         const mayUseLane =
-          backends.primary === null && state.status === 'I' && !this.#components.catalog.hasUnknownLibrary;
+          backends.primary === null &&
+          state.status === 'I' &&
+          !this.#components.catalog.hasUnknownLibrary &&
+          !context.confirmedReads.isInDoubt(state.unconfirmedReads, false);
         return (
           (mayUseLane && lane && this.#multiplexedReader.send(request, lane, decision.server, 'primary', reason)) ||
           this.#primary.dispatch(plan, reason)

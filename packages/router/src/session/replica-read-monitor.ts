@@ -6,7 +6,7 @@ import { type MemberId, parseDuration } from '@understudy/core/cluster';
 import { chooseReadsToMove, MIN_OVERDUE_MS, type ReplicaCondition } from '@understudy/core/routing';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
-import { type InFlightRequest } from '../state/in-flight-request.ts';
+import { type InFlightRequest, isLongScan } from '../state/in-flight-request.ts';
 import { TICK_MS } from '../stats/background-timer.ts';
 
 type Components = SessionComponents<'state' | 'queue' | 'inFlight' | 'backends' | 'earlyBegin'>;
@@ -75,6 +75,19 @@ export class ReplicaReadMonitor {
     );
     for (const [id, { isReplayBlocked }] of this.#lockWaits) if (isReplayBlocked) freshness.onReplayBlocked(id);
     this.#moveReads(holders, cutoffMs);
+    for (const components of holders) this.#restartLongScan(components);
+  }
+
+  /** A read that waits for the disk or a lock is left to `chooseReadsToMove`, and runs again when it has ended. */
+  #restartLongScan({ inFlight, backends }: Components): void {
+    const entry = inFlight.head;
+    if (entry === undefined || !isLongScan(entry) || !inFlight.last?.request.complete) return;
+    const { connection } = entry;
+    const [waits, pid] = [this.#lockWaits.get(connection.member), connection.cancelKey?.processId ?? 0];
+    if (!waits?.workingPids.has(pid) || waits.pids.has(pid) || connection.pendingCancels.size > 0) return;
+    backends.detach(connection);
+    connection.abort();
+    inFlight.retryAll({ kind: 'long-scan' }, connection);
   }
 
   /** Considers the reads that were sent by `cutoffMs`. */

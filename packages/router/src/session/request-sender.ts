@@ -14,6 +14,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { AllComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { openTransaction } from '../frontend/transaction-opening.ts';
+import { mustVerifyReads, verifyReads } from '../replay/verify-reads.ts';
 import { type ClientRequest, freeSentMessagesOfOversizedBatch } from '../requests/client-request.ts';
 import { checkCommitSettings } from '../requests/commit-settings.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -78,7 +79,9 @@ export class RequestSender {
       previous: inFlight.last,
       awaitsValidation: pendingRead !== null && pendingRead !== speculativeRead,
       mustReplay: state.needsReplay && !this.#preamble.isAllowed(request, connection),
+      mustVerifyReads: mustVerifyReads(state, request, connection),
       topology: context.topologyTracker.topology,
+      catalog: this.#components.catalog.lookup.snapshot,
       expectsCancels:
         context.topologyTracker.topology.exportObstacle === 'no-standby-feedback' &&
         this.#components.snapshots.mayDivert,
@@ -120,12 +123,15 @@ export class RequestSender {
   }
 
   #prepare(
-    step: Extract<SendStep, { kind: 'replay' | 'validate' }>,
+    step: Extract<SendStep, { kind: 'replay' | 'verify-reads' | 'validate' }>,
     request: ClientRequest,
     connection: BackendConnection,
   ): Promise<void> {
-    if (step.kind === 'replay')
-      return this.#continuity.replayOnConnection(request, this.#components.state.transaction!, connection);
+    const { state, sendContext } = this.#components;
+    if (step.kind === 'replay') return this.#continuity.replayOnConnection(request, state.transaction!, connection);
+    // The transaction continues after the loss of its connection, and is then verified again.
+    if (step.kind === 'verify-reads')
+      return verifyReads(state.transaction!, connection, sendContext).catch(error => connection.destroy(error));
     if (step.begins) this.#openTransaction(request, connection);
     return this.#validateStatements(request, step.statements, connection);
   }
@@ -141,7 +147,8 @@ export class RequestSender {
   }
 
   /** Queues the request's unsent messages on its connection. */
-  #queueMessages({ request, connection, commit, statusBefore, statusAfter }: InFlightRequest): void {
+  #queueMessages(entry: InFlightRequest): void {
+    const { request, connection, commit, statusAfter } = entry;
     const { sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
     const { settings } = state;
     settings.dropPrefetchedReadBack();
@@ -152,7 +159,7 @@ export class RequestSender {
       request.progress.addInternalCommands(
         createStartupSettingsRestorer(request, statusAfter, settings.startupSettings),
       );
-    if (connection.role === 'replica') snapshots.beforeSend(request, connection, statusBefore);
+    if (connection.role === 'replica') snapshots.beforeSend(entry);
     else {
       if (describeRequest(request).checkout.mayWrite) connection.record({ kind: 'sequences-used', session: backends });
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);

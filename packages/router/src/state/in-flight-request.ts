@@ -1,6 +1,7 @@
 // The record of a request that was sent to a backend and is not complete yet. The record tracks how much of the
 // response the client has received, because that determines whether the request can still be retried.
 
+import { performance } from 'node:perf_hooks';
 import type { RouteReason } from '@understudy/core/routing';
 import { BackendMessageType, type ErrorFields, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection, MessageRange } from '../backend/connection.ts';
@@ -86,9 +87,12 @@ export interface InFlightRequest {
   readonly leadingPortal: OpenPortals | null;
   /**
    * True if the whole response is withheld, so that the request can be retried until it is complete. A response of more
-   * than `EXPORT_BYTES` is discarded, and the request runs on the primary.
+   * than `EXPORT_BYTES` is discarded.
    */
   readonly withholdsRows: boolean;
+  readonly indexOnlyScans: IndexOnlyScans | null;
+  /** When the backend began the request, which in a pipeline is later than `sentAtMs`. */
+  readonly startedAtMs: number;
   /** True if the request follows statements of the router that may fail; see backend/preamble.ts. */
   readonly hasPreamble: boolean;
   /** True once the router has sent a commit of its own behind the request's; see `CommitSafety.confirm`. */
@@ -105,17 +109,23 @@ export interface InFlightRequest {
 /** A response of this size is streamed to the client, and cannot be retried then. */
 export const EXPORT_BYTES = 1_048_576;
 
+/** A read or a transaction counts as long from this duration on. */
+export const LONG_READ_MS = 1_000;
+
+/** Whether a read on a replica may use index-only scans; see session/plan/index-only-scans.ts. */
+export type IndexOnlyScans = 'if-short' | 'off';
+
 /** The decisions of `planSend` about a request. */
 export type SendPlan = Pick<
   InFlightRequest,
-  'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal' | 'withholdsRows'
+  'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal' | 'withholdsRows' | 'indexOnlyScans'
 > & { readonly mayRetry: boolean };
 
 export function createInFlightRequest(
   request: ClientRequest,
   connection: BackendConnection,
   reason: RouteReason,
-  { statusBefore, statusAfter, commit, isStandalone, withholdsRows, leadingPortal, mayRetry }: SendPlan,
+  { statusBefore, statusAfter, commit, isStandalone, withholdsRows, indexOnlyScans, leadingPortal, mayRetry }: SendPlan,
   hasPreamble: boolean,
   sentAtMs: number,
 ): InFlightRequest {
@@ -137,7 +147,7 @@ export function createInFlightRequest(
     hasRunNothing: false,
     answered: null,
     bytes: 0,
-    digest: isAutocommit ? null : new ResponseDigest(),
+    digest: isAutocommit && !isStandalone ? null : new ResponseDigest(),
     returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
     callResult: undefined,
     hasCompletedStatement: false,
@@ -148,6 +158,8 @@ export function createInFlightRequest(
     abortedByFatal: false,
     isStandalone,
     withholdsRows,
+    indexOnlyScans,
+    startedAtMs: sentAtMs,
     leadingPortal,
     hasPreamble,
     isConfirmingCommit: false,
@@ -155,6 +167,10 @@ export function createInFlightRequest(
     commit,
   };
 }
+
+/** Returns true if the request has run for too long to trust an index-only scan, and can still run again. */
+export const isLongScan = ({ indexOnlyScans, withheldMessages, startedAtMs }: InFlightRequest): boolean =>
+  indexOnlyScans === 'if-short' && withheldMessages !== null && performance.now() - startedAtMs >= LONG_READ_MS;
 
 /** Returns true for a simple Query that was sent as extended-protocol messages; see `sendRequest`. */
 export function wasConvertedToExtendedProtocol({ request, commit }: InFlightRequest): boolean {

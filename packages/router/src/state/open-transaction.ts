@@ -24,6 +24,7 @@ import { type RequestDescription } from '../requests/description/request-descrip
 import { updateOpenReads } from '../requests/open-reads.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { isRepeatableUnseen } from '../requests/repeat-setup.ts';
+import { LeadingRequests } from './leading-requests.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
@@ -146,6 +147,7 @@ class Transaction {
   explicitLocks: RequestDescription['explicitLocks'] = null;
   /** True if a statement has named the time after reads that a replay would not repeat. */
   hasTimeAfterReads = false;
+  readonly leading: Readonly<LeadingRequests> = new LeadingRequests();
   #isolationOverride: TransactionModes['isolation'] = null;
   recordedRequests: readonly RecordedRequest[] = EMPTY_LIST;
   /**
@@ -314,6 +316,8 @@ class Transaction {
   ): void {
     const description = describeRequest(request);
     this.mayHaveChangedSettings ||= description.mayChangeSettings;
+    if (description.mayWrite) this.leading.close();
+    else if (!ranInFailedTransaction || description.hasRollback) this.#addToLeading(request, digest);
     if (this.hasBeenOnPrimary && this.explicitLocks !== 'unverifiable')
       this.explicitLocks = description.explicitLocks ?? this.explicitLocks;
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
@@ -325,6 +329,12 @@ class Transaction {
     this.hasOnlySetup &&=
       this.recordedRequests.length < MAX_SETUP_REQUESTS && this.#recordedBytes < MAX_SETUP_BYTES && description.isSetup;
     this.#onChange?.();
+  }
+
+  #addToLeading(request: ClientRequest, digest: string | null): void {
+    const { isSetup, isPlainRead, mustRunBeforeFirstSnapshot } = describeRequest(request);
+    if (isPlainRead) this.leading.add(request, digest, 'other-read');
+    else if (isSetup && !mustRunBeforeFirstSnapshot) this.leading.add(request, digest, 'setup');
   }
 
   /** Records a call of set_config() that has succeeded outside the transaction, which is on no server. */
@@ -362,9 +372,14 @@ class Transaction {
     this.replayDisabledReason = null;
   }
 
-  /** Records a plain read at READ COMMITTED, which a replay need not repeat. Even a Parse takes a snapshot. */
-  recordPlainRead({ texts }: ClientRequest): void {
-    this.hasRunQuery ||= texts.some(text => text.parsed.statements.length > 0);
+  /**
+   * Records a plain read at READ COMMITTED, which a replay need not repeat. Even a Parse takes a snapshot.
+   *
+   * @param digest undefined if the client has got no rows, and null if the response was too long
+   */
+  recordPlainRead(request: ClientRequest, digest?: string | null): void {
+    this.hasRunQuery ||= request.texts.some(text => text.parsed.statements.length > 0);
+    if (digest !== undefined && request.statements.length > 0) this.leading.add(request, digest, 'replica-read');
   }
 
   /**

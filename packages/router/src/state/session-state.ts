@@ -30,6 +30,7 @@ import {
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type RouterFailure, sessionStateLostError } from '../errors.ts';
+import type { UnconfirmedReads } from '../freshness/confirmed-reads.ts';
 import { type ClientRequest, getHints, isConfinedToFailedTransaction } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
@@ -90,6 +91,7 @@ class State {
   /** The state that the session is known to have lost, while it stays open for the outcome of a commit. */
   lostState: readonly LostSessionState[] = [];
   readonly consistencyState: SessionConsistencyState = createSessionConsistencyState();
+  readonly unconfirmedReads: UnconfirmedReads = new Map();
   readonly routerSettingScopes: RouterSettingScopes;
   /** The values that are in effect now. */
   routerSettings: RouterSettings;
@@ -330,8 +332,8 @@ class State {
   }
 
   /** Updates the session after a standalone read. */
-  applyStandaloneRead(request: ClientRequest, failed: boolean): void {
-    this.transaction?.recordPlainRead(request);
+  applyStandaloneRead(request: ClientRequest, failed: boolean, digest: string | null): void {
+    this.transaction?.recordPlainRead(request, failed || request.effects.length > 0 ? undefined : digest);
     if (this.transaction?.place.kind === 'detached') this.transaction.recordUnnamedPortal('finished');
     if (failed) this.markStatementFailed();
   }

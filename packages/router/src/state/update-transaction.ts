@@ -64,7 +64,7 @@ export function updateTransaction(
     hasRunNothing ||
     (connection.role === 'replica' && state.classifyRead(request) === 'plain')
   ) {
-    if (state.status !== 'E') transaction.recordPlainRead(request);
+    if (state.status !== 'E') transaction.recordPlainRead(request, failed ? undefined : (digest?.value ?? null));
     if (wasSuspended || replacesPortal) transaction.recordUnnamedPortal(wasSuspended ? 'suspended' : 'finished');
     return transaction;
   }

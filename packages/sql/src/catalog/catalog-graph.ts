@@ -32,6 +32,7 @@ import {
 import { ANY_SETTING, type FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
 import { findOverloadsCalledBy } from './overloads.ts';
+import { CURRENT_TIME_CALL_MARKER, WRITE_TIME_CALL_MARKER } from './queries.ts';
 import { UNRESTRICTED_ROLE } from './role-access.ts';
 import { ANY_PATH, type SearchPathId, SearchPaths } from './search-path.ts';
 
@@ -48,6 +49,8 @@ const WILDCARDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION, ANY_
  * `CatalogIndex.graphSize`, a wildcard instead has the effects of all code in the database.
  */
 const MAX_SIZE_FOR_WILDCARDS = 10_000;
+
+const TIME_CALLS: ReadonlySet<string> = new Set([`b${CURRENT_TIME_CALL_MARKER}`, `b${WRITE_TIME_CALL_MARKER}`]);
 
 /** Maximum number of objects shown in a dependency path. The reason that ends the path does not count. */
 const MAX_PATH_STEPS = 4;
@@ -73,6 +76,8 @@ export interface ReadReach {
   readonly runsFunctions: boolean;
   /** True if a function reads tables. It plans each query when it gets there, long after the snapshot was taken. */
   readonly plansWhileRunning: boolean;
+  /** True if a default, a trigger, a view or a function may read the time. */
+  readonly usesTime: boolean;
   /** The settings that functions set. */
   readonly settingNames: readonly string[];
 }
@@ -146,6 +151,7 @@ export class CatalogGraph {
       partitionedTables: [] as string[],
       runsFunctions: false,
       plansWhileRunning: false,
+      usesTime: false,
       settingNames: [] as string[],
     };
     const isRelation = (node: string): boolean =>
@@ -158,6 +164,10 @@ export class CatalogGraph {
       const code = this.index.functions.get(toFunctionId(node));
       const analysis = code?.analysis;
       reach.runsFunctions ||= code !== undefined;
+      reach.usesTime ||=
+        TIME_CALLS.has(node) ||
+        WILDCARDS.has(node) ||
+        (analysis ? analysis.dependsOnTime || analysis.hasTimeLiteral : code !== undefined && code.kind !== 'trusted');
       if (analysis)
         reach.settingNames.push(...analysis.settingNames, ...listSettingsOfHelperCalls(this.index, analysis));
       for (const to of this.#describe(...fromKey(key)).dependencies) {

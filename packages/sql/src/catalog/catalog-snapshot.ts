@@ -183,6 +183,7 @@ export class CatalogSnapshot implements CatalogLookup {
       partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
       runsFunctions: parts.some(part => part.runsFunctions),
       plansWhileRunning: parts.some(part => part.plansWhileRunning),
+      usesTime: parts.some(part => part.usesTime),
       settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
     };
     this.#reaches.set(names, reach);

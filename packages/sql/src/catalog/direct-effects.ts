@@ -16,6 +16,7 @@ import {
   type RelationKind,
   STATEMENT_TIMESTAMP_CALL_MARKER,
   UNREPEATABLE_CALL_MARKER,
+  WRITE_TIME_CALL_MARKER,
 } from './queries.ts';
 
 /** The bits of a mask of effects. `CatalogSnapshot` explains those that it has a property for. */
@@ -97,6 +98,8 @@ export function getBuiltinEffects(name: string): DirectEffects {
       return effects(null, 'nothing', EffectFlag.readsStatementTime);
     case CURRENT_TIME_CALL_MARKER:
       return effects(null, 'nothing', EffectFlag.dependsOnTime);
+    case WRITE_TIME_CALL_MARKER:
+      return NO_DIRECT_EFFECTS;
     case UNREPEATABLE_CALL_MARKER:
       return UNREPEATABLE_EFFECTS;
     default:

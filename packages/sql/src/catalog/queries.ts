@@ -253,6 +253,8 @@ export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
  * time: now(), age(), CURRENT_DATE and similar.
  */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
+/** The same for a definition that runs only during a write, such as a column's default. */
+export const WRITE_TIME_CALL_MARKER = 'the time of a write';
 /** Stands in for the function name when a definition calls one of `UNREPEATABLE_BUILTINS`, or samples a table. */
 export const UNREPEATABLE_CALL_MARKER = 'an unrepeatable result';
 
@@ -284,7 +286,7 @@ const selectBuiltinCalls = (): string =>
     UNION SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
     UNION SELECT node, '${CURRVAL_CALL_MARKER}' FROM calls WHERE id IN ('1575', '2559')
     UNION SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
-    UNION SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
+    UNION SELECT node, CASE WHEN node LIKE 'w%' THEN '${WRITE_TIME_CALL_MARKER}' ELSE '${CURRENT_TIME_CALL_MARKER}' END FROM trees WHERE tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
     UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM calls WHERE node NOT LIKE 'w%'
       AND id = ANY(ARRAY(SELECT oid::text FROM called WHERE oid < 16384 AND proname = ANY('{${UNREPEATABLE_BUILTINS.join()}}')))
     UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, '{TABLESAMPLECLAUSE ') > 0

@@ -298,6 +298,7 @@ function createCacheEntry(
       precedesWriteScore: 0,
       leadingRunCount: 0,
       precedesTimeUntilRun: 0,
+      leadsToWriteScore: 0,
       precedesSequenceRead: false,
       describedCount: 0,
       meanDurationMs: 0,

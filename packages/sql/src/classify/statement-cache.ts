@@ -33,6 +33,8 @@ export interface StatementRunStats {
   leadingRunCount: number;
   /** Up to this `leadingRunCount`, a statement that names the time is expected later in the transaction. */
   precedesTimeUntilRun: number;
+  /** Rises while this read's transactions write at any later point. */
+  leadsToWriteScore: number;
   /** True if a later transaction has called currval() or lastval() after this write. */
   precedesSequenceRead: boolean;
   /** The number of requests with only this statement that the router has described. */

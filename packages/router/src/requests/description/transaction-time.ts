@@ -1,8 +1,9 @@
 // Recognizes the requests whose result may depend on the start time of their transaction.
 
-import { findTraitsOfValues, isTimeDependentFunction, TextTrait } from '@understudy/sql';
+import { type CatalogSnapshot, findTraitsOfValues, isTimeDependentFunction, TextTrait } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest } from '../client-request.ts';
+import { isQueryOrDml } from './statements.ts';
 
 /**
  * Returns true if the request may read the start time of its transaction. PostgreSQL reads the string `now` as that
@@ -22,6 +23,22 @@ export function namesTransactionTime({ texts, messages, queryTraits, bytes }: Cl
   for (const { parsed } of texts)
     if (parsed.dependsOnTime || parsed.functions.some(({ name }) => isTimeDependentFunction(name))) return true;
   return bytes <= MAX_SMALL_REQUEST_BYTES && hasNowValue(messages, queryTraits);
+}
+
+/**
+ * Returns false only if the catalog shows that the request does not read the start time of its transaction, not even in
+ * a default or a trigger.
+ */
+export function usesTransactionTime(request: ClientRequest, catalog: CatalogSnapshot | null): boolean {
+  const { complete, runsUnknownSql, texts, messages, queryTraits } = request;
+  if (!complete || runsUnknownSql || namesTransactionTime(request) || hasNowValue(messages, queryTraits)) return true;
+  return texts.some(({ parsed }) => {
+    const { statements, unknownRelations, unknownFunctions, referencedNames, namesOfWrites } = parsed;
+    const work = statements.filter(({ kind }) => kind !== 'transaction');
+    if (work.length === 0 || parsed.onlySetsConstants) return false;
+    const isKnown = work.every(isQueryOrDml) && unknownRelations.length + unknownFunctions.length === 0;
+    return !isKnown || [referencedNames, namesOfWrites].some(names => catalog?.getReach(names).usesTime !== false);
+  });
 }
 
 const MAX_SMALL_REQUEST_BYTES = 4096;

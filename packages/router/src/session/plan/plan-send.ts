@@ -1,6 +1,7 @@
 // The part of a request's plan that depends on the connection that the request has got.
 
 import { getStandbyClusterSource, type Topology } from '@understudy/core/routing';
+import { type CatalogSnapshot } from '@understudy/sql';
 import { type BackendConnection } from '../../backend/connection.ts';
 import { type ClientPreparedStatement } from '../../backend/prepared-statements.ts';
 import { type ClientRequest } from '../../requests/client-request.ts';
@@ -10,6 +11,7 @@ import { getSoleCustomSettingName } from '../../state/applied-effects.ts';
 import { type InFlightRequest, type SendPlan } from '../../state/in-flight-request.ts';
 import { type SessionState } from '../../state/session-state.ts';
 import { createPendingCommit } from './commit-tracking.ts';
+import { chooseIndexOnlyScans } from './index-only-scans.ts';
 import { type RequestPlan } from './plan-request.ts';
 
 /** The state of the session and the cluster when a request is about to be written. */
@@ -20,7 +22,10 @@ export interface SendFacts {
   readonly awaitsValidation: boolean;
   /** True if the transaction is on no server, and no preamble can open it. */
   readonly mustReplay: boolean;
+  /** See `mustVerifyReads`. */
+  readonly mustVerifyReads?: boolean;
   readonly topology: Topology;
+  readonly catalog?: CatalogSnapshot | null;
   /** True if any VACUUM may cancel a read on a replica, and the primary may take it instead. */
   readonly expectsCancels?: boolean;
   /** See `CommitSafety.needsCheck`. */
@@ -31,6 +36,7 @@ export interface SendFacts {
 export type SendStep =
   | { readonly kind: 'await' }
   | { readonly kind: 'replay' }
+  | { readonly kind: 'verify-reads' }
   /** Check that the statements still have the result columns that were described to the client. */
   | { readonly kind: 'validate'; readonly statements: readonly ClientPreparedStatement[]; readonly begins: boolean }
   | (SendPlan & {
@@ -55,6 +61,11 @@ export function planSend(
   const { request, description } = plan;
   const { transaction } = state;
   const { previous, topology } = facts;
+  // A replay opens the transaction, and verifies its reads before it repeats the setup.
+  if (facts.mustVerifyReads)
+    return { kind: previous ? 'await' : transaction?.connection === null ? 'replay' : 'verify-reads' };
+  // If a command ahead of a simple Query fails, the backend skips everything up to the next Sync.
+  if (previous?.indexOnlyScans === 'off' && previous.request.kind === 'query') return { kind: 'await' };
   const isReplica = connection.role === 'replica';
   const leadingRead = isReplica ? plan.leadingRead : null;
   const isStandalone = isReplica ? leadingRead === 'standalone' : state.isTransactionOnReplica;
@@ -109,15 +120,24 @@ export function planSend(
     request.complete &&
     description.onlyReads &&
     (statusBefore === 'I' || leadingRead !== null);
+  const leavesPortal =
+    statusBefore !== 'I' && description.mayFetchFromPortalLater && description.openPortals !== 'paged';
+  const indexOnlyScans =
+    isReplica && statusBefore !== 'E'
+      ? chooseIndexOnlyScans(plan, mayMove && !leavesPortal, facts.catalog ?? null)
+      : null;
   return {
     kind: 'send',
+    indexOnlyScans,
     statusBefore,
     statusAfter,
     commit,
     isStandalone,
     leadingPortal: mayLeavePortal ? description.openPortals : null,
     withholdsRows:
-      (mayLeavePortal && description.openPortals === 'paged') || (mayMove && facts.expectsCancels === true),
+      (mayLeavePortal && description.openPortals === 'paged') ||
+      (mayMove && facts.expectsCancels === true) ||
+      indexOnlyScans === 'if-short',
     mayRetry,
     opening: mustBegin
       ? 'begin'
