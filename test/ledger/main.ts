@@ -14,7 +14,7 @@ import { COMMITTED } from './application.ts';
 import { FAULTS } from './faults.ts';
 import { type LedgerEntry, runLedger } from './run.ts';
 import { ROUTES } from './servers.ts';
-import { findFailures, isHarmed } from './verdict.ts';
+import { findFailures, isExcepted, isHarmed } from './verdict.ts';
 import { DRIVERS, LIBRARIES, WRITERS } from './writers.ts';
 
 /** Each writer has a process on each route, and all of them together would need too much memory. */
@@ -90,6 +90,7 @@ for (const writer of writers) {
   for (const entry of own) {
     const hasFailed = failures.includes(entry);
     if (hasFailed) console.log(`    WRONG ${describeCase(entry)}`);
+    else if (isExcepted(entry)) console.log(`    an exception of G9: ${describeCase(entry)}`);
     else if (isHarmed(entry)) console.log(`    also without a router: ${describeCase(entry)}`);
     else if (values.verbose) console.log(`    ok ${describeCase(entry)}`);
     if (hasFailed || values.verbose) console.log(`      ${entry.transcript.join(' | ')}`);

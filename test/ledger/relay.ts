@@ -4,11 +4,14 @@
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
 import { FrameScanner } from '@understudy/wire';
+import { lostWriteIgnoredError } from '../../packages/router/src/errors.ts';
 
 /** The messages that can begin a request. */
 const REQUEST_TYPES = 'QPBDECF';
 const BEGIN = /begin|start transaction/i;
 const LIMITS = { streamedTypes: new Set<number>(), minStreamedBytes: 0, maxAssembledBytes: 1 << 28 };
+
+const REFUSAL = lostWriteIgnoredError().message;
 
 export const CLOSED = 'closed';
 
@@ -36,6 +39,10 @@ export class Relay {
   readonly errors: string[] = [];
   /** The same, with the requests between them. */
   readonly transcript: string[] = [];
+  /** The number of requests that the router has refused because they followed a lost write. */
+  refusals = 0;
+  /** True if a transaction block was open on a connection that has got an error. */
+  hasFailedInTransaction = false;
   /** The number of other connections that the server has closed. */
   idleClosures = 0;
   readonly #used = new Set<Socket>();
@@ -99,7 +106,8 @@ export class Relay {
   /** Forgets the errors, the transcript and a request that was to be held. */
   reset(): void {
     this.#breakpoint = null;
-    this.errors.length = this.transcript.length = this.idleClosures = 0;
+    this.errors.length = this.transcript.length = this.idleClosures = this.refusals = 0;
+    this.hasFailedInTransaction = false;
     this.#used.clear();
   }
 
@@ -123,6 +131,8 @@ export class Relay {
     let sentToken: string | null = null;
     const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
       isAnswered = true;
+      if (String.fromCharCode(type) === 'E' && chunk.subarray(start, end).includes(REFUSAL)) this.refusals++;
+      this.hasFailedInTransaction ||= String.fromCharCode(type) === 'E' && status !== null && status !== 'I';
       if (String.fromCharCode(type) === 'E')
         this.#recordError(
           client,

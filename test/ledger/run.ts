@@ -44,6 +44,8 @@ export interface LedgerEntry {
   readonly wrongRows: WrongRows | null;
   /** The failures among the writes that followed on the healthy cluster. */
   readonly laterErrors: readonly string[];
+  /** True if a write in autocommit was lost, and the router has then refused the first of those, and none is stored. */
+  readonly wereLaterWritesRefused: boolean;
   /** See `Relay`. These three end with the outcome. */
   readonly idleClosures: number;
   readonly errors: readonly string[];
@@ -216,16 +218,21 @@ class LedgerRun {
     const isInDoubt = fault.point === 'commit' && !commitErrors.some(error => /40001|57P01/.test(error));
     const wrongRows = compareRows(await countRows(token), expectedRows, outcome, isInDoubt);
     const laterErrors: string[] = [];
+    const { hasFailedInTransaction, refusals } = relay;
+    let isFailureStored = false;
     for (let count = 0; count < LATER_WRITES; count++) {
       const later = begin(participant);
       const result = await later.outcome;
-      const error = result === COMMITTED ? compareRows(await countRows(later.token), expectedRows, result) : result;
+      const wrong = compareRows(await countRows(later.token), expectedRows, result);
+      const error = result === COMMITTED ? wrong : result;
       if (error !== null) laterErrors.push(error);
+      isFailureStored ||= wrong !== null;
     }
+    const wereLaterWritesRefused = !hasFailedInTransaction && relay.refusals > refusals && !isFailureStored;
     if (laterErrors.length > 0) await reconnect(participant);
     const request = held?.text ?? `a ${fault.point} that waits`;
     const { route } = this.#servers;
-    return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, ...wire };
+    return { route, writer, fault, index, request, outcome, wrongRows, laterErrors, wereLaterWritesRefused, ...wire };
   }
 }
 

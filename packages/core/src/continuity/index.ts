@@ -12,3 +12,4 @@ export {
   type LostSessionFacts,
   type LostSessionState,
 } from './lost-session-state.ts';
+export * from './lost-write.ts';

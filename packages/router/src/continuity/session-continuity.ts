@@ -4,6 +4,7 @@
 import { performance } from 'node:perf_hooks';
 import {
   type ContinuityFailure,
+  decideAfterLostWrite,
   decideContinuity,
   type ReplayResult,
   type TransactionContinuityDecision,
@@ -25,7 +26,7 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { usesTransactionTime } from '../requests/description/transaction-time.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { classifyAfterLostWrite } from '../state/failed-transaction.ts';
+import { describeNextRequest } from '../state/failed-transaction.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import {
@@ -77,12 +78,12 @@ export class SessionContinuity {
     if (progress.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
     if (progress.kind === 'skipped') return null;
     const hasStarted = request.progress.sentMessageCount > 0;
-    if (state.hasUnacknowledgedLostWrite) {
-      const kind = classifyAfterLostWrite(request);
+    if (state.lostWrite === 'unacknowledged') {
+      const kind = decideAfterLostWrite(describeNextRequest(request));
       if (kind === 'acknowledges' && (hasStarted || !isDeferredTransactionControl(state, request)))
-        state.acknowledgeLostWrite();
-      if (kind === 'goes-on' && (hasStarted || inFlight.size === 0)) responder.closeAfterLostWrite();
-      if (kind === 'goes-on') return 'blocked';
+        state.recordLostWrite('none');
+      if (kind === 'close' && (hasStarted || inFlight.size === 0)) responder.closeAfterLostWrite();
+      if (kind === 'close') return 'blocked';
     }
     if (hasStarted) return null;
     if (state.transactionFailure !== null && inFlight.size === 0) state.prepareRollbackOnServer(request);

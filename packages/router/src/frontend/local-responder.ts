@@ -5,6 +5,7 @@
 // - requests that arrive after the router has failed the session's transaction
 // - requests that the router fails with an error of its own
 
+import { decideOnReportedFailure } from '@understudy/core/continuity';
 import { statementsMayWrite } from '@understudy/sql';
 import { type TransactionStatus } from '@understudy/wire';
 import { EMPTY_LIST } from '../backend/deque.ts';
@@ -235,23 +236,20 @@ export class LocalResponder {
    */
   #report(request: ClientRequest, failure: RouterFailure, hadWritten: boolean, parameters?: ReportedParameters): void {
     const state = this.#state;
-    // A driver that fails to prepare a write never sends it.
-    const isWrite = describeRequest(request).mayWrite || request.texts.some(({ parsed }) => statementsMayWrite(parsed));
-    const losesWrite = failure.standsForLostConnection && (hadWritten || isWrite || failure.isOutcomeUnknown);
-    // psql stores an export in a file, and its script may delete those rows next.
-    const losesExport = failure.standsForLostConnection && request.statements.some(({ kind }) => kind === 'copy');
-    if ((losesWrite || losesExport) && this.#goesOnByItself) return this.#session.fail(failure.asFatal());
+    const isPsql = state.settings.startupSettings.values.get('application_name') === 'psql';
+    const decision = decideOnReportedFailure({
+      lostWrite: state.lostWrite,
+      standsForLostConnection: failure.standsForLostConnection,
+      isOutcomeUnknown: failure.isOutcomeUnknown,
+      hadWritten,
+      isWrite: describeRequest(request).mayWrite || request.texts.some(({ parsed }) => statementsMayWrite(parsed)),
+      isCopy: request.statements.some(({ kind }) => kind === 'copy'),
+      isInTransaction: state.status !== 'I',
+      client: isPsql ? 'psql' : this.#session.hasStatementWithPrefix('dbdpg_') ? 'dbd-pg' : 'other',
+    });
+    if (decision === 'close') return this.#session.fail(failure.asFatal());
     this.sendError(request, failure, state.status, parameters);
-    if (losesWrite) state.recordLostWrite();
-  }
-
-  /** True for the clients that only a closed connection stops. */
-  get #goesOnByItself(): boolean {
-    const { settings, status } = this.#state;
-    // Unless ON_ERROR_STOP is set, psql runs the rest of its script after an ERROR, and then exits with 0.
-    if (settings.startupSettings.values.get('application_name') === 'psql') return true;
-    // DBD::Pg 3.16 rolls a failed transaction back in order to deallocate a statement, and then begins another one.
-    return status === 'E' && this.#session.hasStatementWithPrefix('dbdpg_');
+    state.recordLostWrite(decision);
   }
 
   /** Ends the session of a client that goes on after a lost write. */

@@ -12,7 +12,7 @@ export function isDeferredTransactionControl(state: SessionState, request: Clien
   const { loneControl, isPlainEnd } = describeRequest(request);
   if (loneControl === null || !hasValidStatementNames(request)) return false;
   // The ROLLBACK that acknowledges a lost write must not wait for a primary.
-  if (state.status === 'I') return loneControl === 'begin' || (isPlainEnd && state.hasUnacknowledgedLostWrite);
+  if (state.status === 'I') return loneControl === 'begin' || (isPlainEnd && state.lostWrite === 'unacknowledged');
   if (state.transaction?.place.kind !== 'deferred') return isPlainEnd && leavesNothingAtCommit(state);
   if (state.status === 'E') return isPlainEnd;
   return loneControl === 'end' || (loneControl === 'set-transaction' && !state.transaction.hasRunQuery);

@@ -7,6 +7,7 @@
 // A transaction that is on no server any more acts like a SERIALIZABLE one that is doomed (SXACT_FLAG_DOOMED in
 // predicate.c): whatever uses no data succeeds, so that a framework can unwind its nested transactions as usual.
 
+import type { NextCommand, NextRequestFacts } from '@understudy/core/continuity';
 import type { Statement } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, hasValidStatementNames } from '../requests/client-request.ts';
@@ -28,25 +29,19 @@ export function classifyInFailedTransaction(request: ClientRequest): FailedTrans
   return isValid && listMentionedCommands(request).every(isExitCommand) ? 'no-statement' : 'other';
 }
 
-/**
- * Classifies the messages so far of a request that follows a lost write, outside a transaction. On one server, the
- * closed connection stops a client that ignores errors. `acknowledges`: it begins with ROLLBACK or BEGIN, or is a
- * pool's reset. `neutral`: it runs nothing that could depend on the write, as with the DEALLOCATE, Close and empty
- * query that drivers send by themselves.
- */
-export function classifyAfterLostWrite(request: ClientRequest): 'acknowledges' | 'neutral' | 'goes-on' {
-  const acknowledges = (command: string | undefined): boolean => command === 'rollback' || command === 'begin';
-  const deallocates = (command: string): boolean => command.startsWith('deallocate');
-  if (acknowledges(request.statements.map(getCommand).find(each => !deallocates(each)))) return 'acknowledges';
-  if (request.runsUnknownSql) return 'goes-on';
-  if (isPoolReset(request)) return 'acknowledges';
-  return listMentionedCommands(request).every(each => acknowledges(each) || deallocates(each)) ? 'neutral' : 'goes-on';
+/** Returns the facts for `decideAfterLostWrite`. */
+export const describeNextRequest = (request: ClientRequest): NextRequestFacts => ({
+  commands: request.statements.map(getCommand).map(toNextCommand),
+  mentionedCommands: listMentionedCommands(request).map(toNextCommand),
+  runsUnknownSql: request.runsUnknownSql,
+  isPoolReset: isPoolReset(request),
+});
+
+function toNextCommand(command: string): NextCommand {
+  if (command === 'begin' || command === 'rollback') return command;
+  return command.startsWith('deallocate') ? 'deallocate' : 'other';
 }
 
-/**
- * A pool resets a connection between two of its users, and on one server would give the next user a new one. If the
- * reset failed, asyncpg would raise that error in place of the write's, so its caller would not see 40001 or 08007.
- */
 const isPoolReset = ({ effects, executedTexts }: ClientRequest): boolean =>
   effects.some(effect => effect.kind === 'reset-all' || (effect.kind === 'discard' && effect.target === 'all')) &&
   executedTexts.every(({ parsed }) =>

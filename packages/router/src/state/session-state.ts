@@ -7,7 +7,7 @@
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
 import { performance } from 'node:perf_hooks';
-import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/continuity';
+import type { ConnectionLossFacts, LostSessionState, LostWrite } from '@understudy/core/continuity';
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
@@ -121,10 +121,7 @@ class State {
    * client has received the error yet.
    */
   #lostTransaction: 'unreported' | 'reported' | null = null;
-  /** True if the open transaction has sent a write that was lost, or was refused because of a loss. */
-  #hasLostWrite = false;
-  /** True from the end of a lost write until the client shows that it has noticed; see `classifyAfterLostWrite`. */
-  hasUnacknowledgedLostWrite = false;
+  lostWrite: LostWrite = 'none';
   /** True if the transaction that was dropped last had asked for an advisory lock or a table lock. */
   #hadExplicitLocks = false;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
@@ -181,7 +178,8 @@ class State {
   /** The only place that assigns `status` and `transaction`. */
   #enter(status: TransactionStatus, transaction: OpenTransaction | null = this.transaction): void {
     if (status === this.status && transaction === this.transaction) return;
-    if (status === 'I') [this.transactionFailure, this.#hasLostWrite] = [null, false];
+    if (status === 'I') this.transactionFailure = null;
+    if (status === 'I' && this.lostWrite === 'in-transaction') this.lostWrite = 'none';
     this.status = status;
     this.transaction = transaction;
     transaction?.watch(this.#summarize);
@@ -213,7 +211,7 @@ class State {
     const control = getSoleTransactionControl(request);
     const modes = getModesIfOnlySetTransaction(request);
     const hadFailed = this.status === 'E';
-    this.acknowledgeLostWrite();
+    if (this.lostWrite === 'unacknowledged') this.lostWrite = 'none';
     if (control?.kind === 'begin') this.#enter('T', createTransaction(control.modes, getHints(request)));
     else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {
@@ -243,17 +241,11 @@ class State {
 
   /** True if the failure of the open transaction loses a write, also one that no server has received. */
   get hasWriteToLose(): boolean {
-    return this.transactionMayHaveWritten || this.#hasLostWrite;
+    return this.transactionMayHaveWritten || this.lostWrite === 'in-transaction';
   }
 
-  /** Call this after {@link recordErrorSent}, if that error has reported a lost write. */
-  recordLostWrite(): void {
-    if (this.status === 'I') this.hasUnacknowledgedLostWrite = true;
-    else this.#hasLostWrite = true;
-  }
-
-  acknowledgeLostWrite(): void {
-    this.hasUnacknowledgedLostWrite = false;
+  recordLostWrite(lostWrite: LostWrite): void {
+    this.lostWrite = lostWrite;
   }
 
   /** Records that a newer catalog shows a write among the open transaction's reads. */

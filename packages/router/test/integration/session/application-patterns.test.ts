@@ -106,9 +106,9 @@ describe('G10: now() is not later than the reads of its transaction', () => {
 
   test('a familiar read involves the primary only once its transaction stays open', async () => {
     const c = await connect();
-    for (let i = 0; i < 4; i++) await run(c, 'BEGIN', 'SELECT i AS page FROM t', 'COMMIT');
+    for (let i = 0; i < 4; i++) await run(c, 'BEGIN', 'SELECT i AS page FROM t LIMIT 1', 'COMMIT');
     await awaitBackends(fixture.primary, IN_TRANSACTION, 0);
-    await run(c, 'BEGIN', 'SELECT i AS page FROM t');
+    await run(c, 'BEGIN', 'SELECT i AS page FROM t LIMIT 1');
     await awaitBackends(fixture.primary, IN_TRANSACTION, 1);
     expect(await value(c, WHERE)).toBe(true);
     expect(await marksBeforeLaterRow(c)).toBe(true);

@@ -209,8 +209,12 @@ describe('G13: a READ COMMITTED transaction', () => {
   test.each(['BEGIN', 'BEGIN READ WRITE', 'START TRANSACTION ISOLATION LEVEL READ COMMITTED'])(
     'reads on a replica after %s, holds nothing there, and stays on the primary after a write',
     async statement => {
-      const c = await run(await connectClient(fixture), statement);
-      expect(await isOnReplica(c)).toBe(true);
+      const c = await connectClient(fixture);
+      // A read that is new, or that a write usually follows, has its BEGIN sent ahead.
+      const page = `SELECT pg_is_in_recovery() AS page_${statement.length} FROM parent LIMIT 1`;
+      for (let i = 0; i < 3; i++) await run(c, statement, page, 'COMMIT');
+      await until('no transaction is open', async () => (await countOpenTransactions(fixture.primary)) === 0);
+      expect(await value(await run(c, statement), page)).toBe(true);
       expect([await countOpenTransactions(replica), await countOpenTransactions(fixture.primary)]).toEqual([0, 0]);
       await c.query("INSERT INTO child VALUES (1, 'uncommitted')");
       expect(await isOnReplica(c)).toBe(false);
