@@ -387,7 +387,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   #onReady(entry: Entry): void {
     const { connection } = entry;
     this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
-    if (isLongScan(entry)) this.markForRetry({ kind: 'long-scan' });
+    if (entry.withholdsRows && isLongScan(entry)) this.markForRetry({ kind: 'long-scan' });
     if (entry.willRetry) {
       this.shift();
       this.#retrying.push(entry.request);

@@ -2,7 +2,7 @@
 // already received.
 
 import { crc32 } from 'node:zlib';
-import { BackendMessageType, type RangeList, readErrorFields, readFrameSize } from '@understudy/wire';
+import { BackendMessageType, type RangeList, readErrorFields } from '@understudy/wire';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 
 /** A statement may get another name in a replay. */
@@ -51,13 +51,17 @@ export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: n
   digest.add(Buffer.from(`${code} ${message.replace(BACKEND_STATEMENT_NAME, '')}`));
 }
 
-/** Returns the digest of a complete response without an error. Each range must hold whole messages. */
+/** Returns the `ResponseDigest` of a complete response without an error. Each range must hold whole messages. */
 export function digestResponse(ranges: RangeList | null): string {
-  const digest = new ResponseDigest();
-  for (let range = ranges; range !== null; range = range.next)
-    for (let { chunk, start: at } = range, next = at; at < range.end; at = next) {
-      next += readFrameSize(chunk, at);
-      if (chunk[at] !== BackendMessageType.noticeResponse) digest.add(chunk, at, next);
+  let [crc, bytes] = [0, 0];
+  for (let range = ranges; range !== null; range = range.next) {
+    const { chunk, end } = range;
+    for (let from = range.start, to = from; from < end; from = to) {
+      while (to < end && chunk[to] !== BackendMessageType.noticeResponse) to += 1 + chunk.readInt32BE(to + 1);
+      crc = crc32(chunk.subarray(from, to), crc);
+      bytes += to - from;
+      if (to < end) to += 1 + chunk.readInt32BE(to + 1);
     }
-  return digest.value;
+  }
+  return `${bytes}:${crc}`;
 }

@@ -21,7 +21,7 @@ export function mustVerifyReads(state: SessionState, request: ClientRequest, con
   const { transaction } = state;
   if (transaction === null || connection.role !== 'primary' || state.status !== 'T') return false;
   const isOpen = transaction.connection === connection;
-  if (transaction.leading.listUnverified(isOpen || connection.hasEarlyBegin).length === 0) return false;
+  if (transaction.leading.countUnverified(isOpen || connection.hasEarlyBegin) === 0) return false;
   const { isPlainEnd, mayWrite, mayUseTransactionTime, mayChangeSettings, hasRollback } = describeRequest(request);
   if (isPlainEnd || state.isTransactionOnReplica) return false;
   if (!request.complete || mayWrite || mayUseTransactionTime || mayChangeSettings || hasRollback) return true;
@@ -40,7 +40,7 @@ export async function verifyReads(
 ): Promise<void> {
   const { leading } = transaction;
   const hasSetup = transaction.connection === connection;
-  const list = leading.listUnverified(true).filter(({ isRead }) => isRead || !hasSetup);
+  const list = leading.listUnverified().filter(({ isRead }) => isRead || !hasSetup);
   if (list.length === 0) return;
   const incomparable = list.find(({ digest }) => digest === null);
   if (incomparable !== undefined) return leading.recordVerification(list.find(({ isRead }) => isRead)!.request);

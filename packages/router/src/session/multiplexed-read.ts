@@ -151,7 +151,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   }
 
   beforeLaneSend(connection: BackendConnection): void {
-    connection.recordIndexOnlyPlans(true);
+    if (!connection.hasIndexOnlyPlans) connection.recordIndexOnlyPlans(true);
     const read = this.#speculativeRead;
     if (read?.needsReport) this.#components.context.speculativeReads.shareReport(read, connection);
     for (const { request } of this.#components.state.transaction?.recordedRequests ?? EMPTY_LIST)

@@ -210,8 +210,11 @@ export class PrimaryDispatcher {
         this.#sequenceWait = new SequenceWait(this.#components, this.#waiter, term);
       if (this.#sequenceWait.beforeRequest(plan) !== null) return 'blocked';
     }
-    const result = this.#refuseLateTime(request, last) ?? this.#awaitShownCommits(plan, last);
-    if (result !== null) return result;
+    const changedRead = state.status === 'T' && transaction?.leading.changedRead;
+    const result =
+      (changedRead && this.#refuseLateTime(request, changedRead, last)) ||
+      (state.unconfirmedReads.size > 0 && this.#awaitShownCommits(plan, last));
+    if (result) return result;
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
@@ -227,10 +230,12 @@ export class PrimaryDispatcher {
   }
 
   /** Fails a request that may use a now() which is later than a read with another result; see verify-reads.ts. */
-  #refuseLateTime(request: ClientRequest, last: InFlightRequest | undefined): DispatchResult | null {
-    const { state, catalog, earlyBegin } = this.#components;
-    const read = state.transaction?.leading.changedRead;
-    if (!read || state.status !== 'T') return null;
+  #refuseLateTime(
+    request: ClientRequest,
+    read: ClientRequest,
+    last: InFlightRequest | undefined,
+  ): DispatchResult | null {
+    const { catalog, earlyBegin } = this.#components;
     const { mayWrite, mayUseTransactionTime } = describeRequest(request);
     if (request.complete && !mayWrite && !mayUseTransactionTime) return null;
     if (last !== undefined) return 'blocked';
@@ -250,7 +255,7 @@ export class PrimaryDispatcher {
     const { confirmedReads, topologyTracker } = context;
     const { unconfirmedReads: reads, transaction } = state;
     const mayWrite = description.mayWrite || !request.complete;
-    if (reads.size === 0 || !(mayWrite || description.takesSnapshot)) return null;
+    if (!mayWrite && !description.takesSnapshot) return null;
     if (!['open', 'draining'].includes(topologyTracker.topology.primary.kind)) return null;
     for (const { replica } of transaction?.replicaReads ?? []) confirmedReads.forget(reads, replica.member);
     if (!confirmedReads.isInDoubt(reads, mayWrite)) return null;

@@ -79,7 +79,7 @@ export class RequestSender {
       previous: inFlight.last,
       awaitsValidation: pendingRead !== null && pendingRead !== speculativeRead,
       mustReplay: state.needsReplay && !this.#preamble.isAllowed(request, connection),
-      mustVerifyReads: mustVerifyReads(state, request, connection),
+      mustVerifyReads: state.transaction !== null && mustVerifyReads(state, request, connection),
       topology: context.topologyTracker.topology,
       catalog: this.#components.catalog.lookup.snapshot,
       expectsCancels:

@@ -1,7 +1,6 @@
 // The reads and the setup of a transaction before its first write, and which of those reads have preceded its BEGIN on
 // the primary. `replay/verify-reads.ts` explains why that matters.
 
-import { append, EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 
@@ -19,7 +18,7 @@ export interface LeadingRequest {
 export class LeadingRequests {
   /** A read whose result was no longer the same after the BEGIN on the primary, or null if none is known. */
   changedRead: ClientRequest | null = null;
-  #requests: readonly LeadingRequest[] = EMPTY_LIST;
+  readonly #requests: LeadingRequest[] = [];
   #bytes = 0;
   #isClosed = false;
   /** The numbers of requests up to the last read, and up to the last one that is known to precede the BEGIN. */
@@ -33,7 +32,7 @@ export class LeadingRequests {
     this.#bytes += request.bytes;
     this.#isClosed = this.#requests.length >= MAX_REQUESTS || this.#bytes > MAX_BYTES;
     const isRead = kind !== 'setup' || this.#isClosed;
-    this.#requests = append(this.#requests, { request, digest: this.#isClosed ? null : digest, isRead });
+    this.#requests.push({ request, digest: this.#isClosed ? null : digest, isRead });
     if (isRead) this.#readCount = this.#requests.length;
     if (kind === 'replica-read' && request.arrivedAtMs <= this.#unprotectedUntilMs)
       this.#unverifiedCount = this.#readCount;
@@ -54,10 +53,13 @@ export class LeadingRequests {
     this.#unverifiedCount = this.#readCount;
   }
 
-  /** Returns the requests up to the last read that precedes the BEGIN. `hasBegun` is false if that is yet to come. */
-  listUnverified(hasBegun: boolean): readonly LeadingRequest[] {
-    const count = this.changedRead !== null ? 0 : hasBegun ? this.#unverifiedCount : this.#readCount;
-    return count === 0 ? EMPTY_LIST : this.#requests.slice(0, count);
+  /** Counts the requests up to the last read that precedes the BEGIN. `hasBegun` is false if that is yet to come. */
+  countUnverified(hasBegun: boolean): number {
+    return this.changedRead !== null ? 0 : hasBegun ? this.#unverifiedCount : this.#readCount;
+  }
+
+  listUnverified(): readonly LeadingRequest[] {
+    return this.#requests.slice(0, this.countUnverified(true));
   }
 
   /** True if a setting may have changed after the first read. */

@@ -316,8 +316,11 @@ class Transaction {
   ): void {
     const description = describeRequest(request);
     this.mayHaveChangedSettings ||= description.mayChangeSettings;
-    if (description.mayWrite) this.leading.close();
-    else if (!ranInFailedTransaction || description.hasRollback) this.#addToLeading(request, digest);
+    const { mayWrite, isPlainRead, isSetup, hasRollback, mustRunBeforeFirstSnapshot } = description;
+    const isLeading = isPlainRead || (isSetup && !mustRunBeforeFirstSnapshot);
+    if (mayWrite) this.leading.close();
+    else if (isLeading && (!ranInFailedTransaction || hasRollback))
+      this.leading.add(request, digest, isPlainRead ? 'other-read' : 'setup');
     if (this.hasBeenOnPrimary && this.explicitLocks !== 'unverifiable')
       this.explicitLocks = description.explicitLocks ?? this.explicitLocks;
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
@@ -329,12 +332,6 @@ class Transaction {
     this.hasOnlySetup &&=
       this.recordedRequests.length < MAX_SETUP_REQUESTS && this.#recordedBytes < MAX_SETUP_BYTES && description.isSetup;
     this.#onChange?.();
-  }
-
-  #addToLeading(request: ClientRequest, digest: string | null): void {
-    const { isSetup, isPlainRead, mustRunBeforeFirstSnapshot } = describeRequest(request);
-    if (isPlainRead) this.leading.add(request, digest, 'other-read');
-    else if (isSetup && !mustRunBeforeFirstSnapshot) this.leading.add(request, digest, 'setup');
   }
 
   /** Records a call of set_config() that has succeeded outside the transaction, which is on no server. */
