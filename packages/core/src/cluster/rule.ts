@@ -59,8 +59,8 @@ export interface PromotionPoint {
 }
 
 /**
- * Returns null unless the rule's election was lossless and replaced an established term. Otherwise a later election
- * may prefer a WAL that lacks some of the winner's (figure 8 of the Raft paper).
+ * Returns null unless the winner had replayed all its WAL, and its election was lossless and replaced an established
+ * term. After another term, a later election may prefer a WAL that lacks some of the winner's (Raft paper, figure 8).
  */
 export function getPromotionPoint({ term, promotion }: QuorumRule): PromotionPoint | null {
   return promotion?.term === term ? { ...promotion, lsn: parseLsn(promotion.lsn) } : null;

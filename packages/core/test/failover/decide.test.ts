@@ -1058,6 +1058,11 @@ describe('the promotion point', () => {
     expect(electUnder(DEFAULT_RULE)?.promotion).toEqual({ term: 8, timeline: 4, lsn: '0/3E8', standbys: ['n3'] });
   });
 
+  it('is not recorded if the WAL of the winner may end inside a record, where PostgreSQL does not fork', () => {
+    const partial = [reports[0]!, vote('n2', { replayLsn: 900n }), vote('n3', { replayLsn: 900n })];
+    expect(nextState({ self: 'n2', reports: partial, state: ELECTION }).rule).not.toHaveProperty('promotion');
+  });
+
   it.each([{ established: false }, { protectionGap: { settings: 'fsync on n1' } }])(
     'is not recorded after %o',
     change => {

@@ -44,8 +44,7 @@ export class SessionLossHandler {
     if (state.status === 'T' && queue.size === 0 && state.hasLostExplicitLocks)
       state.recordLoss('locks of its transaction');
     const { loss } = state;
-    // Without a primary, requests that need one are held, and the others go on.
-    if (loss === null) return this.#commitCheckCount === 0 || context.topologyTracker.topology.primary.kind !== 'open';
+    if (loss === null) return this.#commitCheckCount === 0 || !this.#mayMissCommit;
     const decision = decideOnLostSessionState(this.#gatherFacts(loss));
     switch (decision.kind) {
       case 'continue':
@@ -75,6 +74,13 @@ export class SessionLossHandler {
       default:
         return decision satisfies never;
     }
+  }
+
+  /** Within the commit's term, its floor keeps the session off the replicas that lack it, and other requests go on. */
+  get #mayMissCommit(): boolean {
+    const { context, state } = this.#components;
+    const { primary, replicas, term } = context.topologyTracker.topology;
+    return primary.kind === 'open' || (replicas.length > 0 && term !== state.asynchronousCommit?.term);
   }
 
   /**

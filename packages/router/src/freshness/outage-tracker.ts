@@ -84,7 +84,7 @@ export class OutageTracker {
 
   /** During an outage, ensures that a quorum read with this probe ID or a later one is made. */
   requestProbe(probeId: number = nextProbeId(this.#owner.probes)): void {
-    if (this.outage === null || (this.#reads.size > 0 && probeId <= this.#lastSentId)) return;
+    if (this.outage === null || (this.#lastSentId > this.#lastEndedId && probeId <= this.#lastSentId)) return;
     this.#isReadWanted = true;
     if (!this.#isStartingReads) void this.#readWhileWanted();
   }
@@ -105,8 +105,9 @@ export class OutageTracker {
     const [probeId, startedAtMs] = [recordProbeSent(this.#owner.probes), performance.now()];
     this.#lastSentId = probeId;
     const result = this.#coverUnreplicatedCommits(await this.#readQuorum());
-    if (this.outage === null || probeId < this.#lastEndedId) return;
-    this.#lastEndedId = probeId;
+    const isOvertaken = probeId < this.#lastEndedId;
+    this.#lastEndedId = Math.max(this.#lastEndedId, probeId);
+    if (this.outage === null || (isOvertaken && 'obstacle' in result)) return;
     if ('floor' in result) this.#owner.onQuorumFloor(probeId, result.floor, startedAtMs);
     else this.obstacle = result.obstacle;
     const quorum = 'floor' in result ? 'reached' : 'missing';

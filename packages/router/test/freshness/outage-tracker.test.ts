@@ -15,9 +15,9 @@ function beginOutage() {
   );
   tracker.setPrimaryAway(true);
   onTestFinished(() => tracker.setPrimaryAway(false));
-  const requestRead = async (): Promise<void> => {
+  const requestRead = async (probeId?: number): Promise<void> => {
     const count = reads.length;
-    tracker.requestProbe();
+    tracker.requestProbe(probeId);
     await vi.waitUntil(() => reads.length > count, { timeout: 30_000 });
   };
   return { tracker, reads, onQuorumFloor, requestRead };
@@ -35,4 +35,14 @@ test('G20: a slow quorum read delays no later one, and its late failure does not
   reads[0]!({ obstacle: 'the store does not answer' });
   await requestRead();
   expect(tracker.outage?.quorum).toBe('reached');
+});
+
+test('a probe whose quorum read has failed is asked for again, although an earlier read still hangs', async () => {
+  const { tracker, reads, requestRead } = beginOutage();
+  await requestRead();
+  await requestRead();
+  reads[1]!({ obstacle: 'the store does not answer' });
+  await vi.waitUntil(() => tracker.outage?.quorum === 'missing');
+  await requestRead(2);
+  expect(reads).toHaveLength(3);
 });

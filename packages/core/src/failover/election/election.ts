@@ -447,6 +447,9 @@ function buildNextRule(
   const term = getHighestTerm(view.state);
   const hasAllValues = hasShutdownCheckpoint(view.state, winner) && getDueSequenceAdvance(rule) !== 'all';
   const { timeline, lsn } = winner.walEnd;
+  const server = getMemberReport(view, winner.id)?.server;
+  // PostgreSQL forks after the last complete record. WAL that is not replayed yet may end inside one.
+  const isForkKnown = server?.kind === 'replica' && server.replayLsn === lsn && server.timeline === timeline;
   const standbys = votes
     .filter(({ id, walEnd }) => cohort.includes(id) && isWalAncestor(walEnd, winner.walEnd))
     .map(({ id }) => id);
@@ -459,7 +462,9 @@ function buildNextRule(
     established: false,
     before: [...(rule.established ? [] : rule.before), toCommitQuorum(rule)],
     ...(hasAllValues && { sequenceAdvance: { term, scope: 'copied' } }),
-    ...(rule.established && isLossless && { promotion: { term, timeline, lsn: formatLsn(lsn), standbys } }),
+    ...(rule.established &&
+      isLossless &&
+      isForkKnown && { promotion: { term, timeline, lsn: formatLsn(lsn), standbys } }),
   };
 }
 

@@ -4,6 +4,7 @@
 // for `viewLifetimeMs` after the last confirmation, which comes from the store or from a commit on the primary. Neither
 // confirms the old primary once the next rule is stored, so a successor that acknowledges nothing for a lifetime after
 // it has seen that rule outlasts every view. It is promoted meanwhile, with synchronous standbys that do not exist.
+// Those do not stop a direct client that has lowered synchronous_commit, and so has given up this guarantee.
 //
 // This rests on the rates of clocks, though not on their readings. `test/model` checks the rest with `views=1`.
 

@@ -3,10 +3,11 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
+import { parseLsn } from '@understudy/core/cluster';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { describe, expect, onTestFinished, test } from 'vitest';
-import { waitForPositionPoll, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
+import { failOverTo, waitForPositionPoll, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, startExtraProxy, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
 import { COPY_DONE, copyData } from '../support/exchanges.ts';
@@ -169,6 +170,25 @@ test.each(['none', 'blocked'] as const)(
     expect((await survivor.query('delete from post')).rowCount).toBe(1);
   },
 );
+
+test('G4: a session does not read without its lost commit while the next primary is promoted', async () => {
+  const [c, other] = [await connectClient(fixture), await connectClient(fixture)];
+  await waitForCatalog(c);
+  await waitForReplicaCatchUp(fixture);
+  for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
+  await runStatements(other, ["set understudy.consistency = 'eventual'"]);
+  await runStatements(c, ["set understudy.consistency = 'session'", 'set synchronous_commit = local']);
+  await runStatements(c, ['insert into t values (1)', 'show understudy.token']);
+  await fixture.primary.server.fence();
+  const endLsn = parseLsn(String((await sql(n3, 'SELECT pg_last_wal_replay_lsn() AS l'))[0]!['l']));
+  const promoting = topologyWithPrimary(2, n2, [n3], 2, [{ timeline: 1, endLsn }]);
+  fixture.topology.set({ ...promoting, primary: { kind: 'absent', reason: 'n2 is being promoted' } });
+  const outcome = c.query('table t').catch((error: Error) => error.message);
+  await waitForPositionPoll(n3);
+  expect((await other.query('table t')).rowCount).toBe(0);
+  await failOverTo(fixture, n2, n3);
+  expect(await outcome).toContain('commits that no standby may have');
+});
 
 describe('after an asynchronous commit has survived a failover, its session', () => {
   /** Promotes a server without a transaction ID boundary, as when replay has not finished in time. */
