@@ -345,14 +345,15 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: ({ plain, router }) => hasError(plain, '55P03') && !hasError(router, '55P03'),
   },
   {
+    what: '`enable_indexonlyscan`',
+    how: 'It is `off` for a [long or large read](consistency.md#long-reads) on a replica.',
+    why: 'A slow index-only scan on a replica can return deleted rows.',
+    allows: null,
+  },
+  {
     what: 'When a transaction begins',
-    how: 'BEGIN is sent to a server with the first statement that needs a transaction there. [Plain reads at `READ COMMITTED`](consistency.md#reads-before-the-first-write) do not. `now()` may return the time of that statement, within [a bound](consistency.md#the-time-of-a-transaction). A client that receives log messages gets none for BEGIN.',
+    how: 'BEGIN is sent to a server with the first statement that needs a transaction there. `now()` may be the time of that statement, if the reads before it would have had the same results then. Otherwise its use [fails with 40001](consistency.md#the-time-of-a-transaction). A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
-    silent: {
-      harms:
-        'A job that reads the changed rows and stores `now()` as its mark. It can skip the rows that arrive within the bound.',
-      remedy: "`understudy.route = 'primary'`: `now()` then precedes every statement of the transaction",
-    },
     allows: ({ plain, router }) =>
       router.some(line => ANSWERED_BY_ROUTER.test(line)) &&
       (plain.filter(line => !isLog(line)).join() === router.join() ||

@@ -171,6 +171,24 @@ test.each(['none', 'blocked'] as const)(
   },
 );
 
+test('G10: a transaction whose default has used now() continues only if its earlier reads are the same', async () => {
+  const changed = 'select count(*) from t';
+  const [marking, unchanged, timeless] = [
+    await openTransaction(changed, 'insert into note (id) overriding system value values (1)'),
+    await openTransaction(
+      'select count(*) from t where i < 0',
+      'insert into note (id) overriding system value values (2)',
+    ),
+    await openTransaction(changed, 'insert into post (id) values (1)'),
+  ];
+  await killPrimaryAndFailOver();
+  expect(await Promise.all([marking, unchanged, timeless].map(commit))).toEqual([
+    expect.stringContaining('40001'),
+    COMMITTED,
+    COMMITTED,
+  ]);
+});
+
 test('G4: a session does not read without its lost commit while the next primary is promoted', async () => {
   const [c, other] = [await connectClient(fixture), await connectClient(fixture)];
   await waitForCatalog(c);
