@@ -185,6 +185,18 @@ describe('G4: index-only scans on a replica', () => {
     expect(await lastRoute(c)).toMatch(new RegExp(`^${replica.id}`));
   });
 
+  /** Waits until the replica keeps no row from VACUUM that is dead now. */
+  async function waitForFeedback(): Promise<void> {
+    const [{ xid }] = (await sql(fixture.primary, 'SELECT pg_current_xact_id()::text AS xid')) as [{ xid: string }];
+    const holders = `SELECT FROM pg_replication_slots WHERE xmin::text::int <= ${xid}`;
+    await waitForReplicaCatchUp(fixture);
+    await until('the feedback', async () => {
+      // A reload makes the replica report at once.
+      await sql(replica, 'SELECT pg_reload_conf()');
+      return (await sql(fixture.primary, holders)).length === 0;
+    });
+  }
+
   const SCAN = "SELECT id, repeat('x', $1) FROM scanned ORDER BY id";
   const bind = (width: number) => [frontend.encodeBind('', 's', [String(width)]), frontend.encodeExecute()];
 
@@ -198,8 +210,11 @@ describe('G4: index-only scans on a replica', () => {
       `DROP TABLE IF EXISTS scanned; CREATE TABLE scanned (id int PRIMARY KEY, name text DEFAULT repeat('x', 200))
         WITH (autovacuum_enabled = false); INSERT INTO scanned SELECT generate_series(1, 9999, 10)`,
     );
-    for (const text of ['VACUUM ANALYZE scanned', 'DELETE FROM scanned WHERE id BETWEEN 1000 AND 2000'])
+    for (const text of ['VACUUM ANALYZE scanned', 'DELETE FROM scanned WHERE id BETWEEN 1000 AND 2000']) {
+      await waitForFeedback();
       await sql(fixture.primary, text);
+    }
+    await waitForFeedback();
     const own = await startExtraProxy(fixture, { lanes: 'off' });
     const other = await open(own);
     await until('it knows the table', async () =>
