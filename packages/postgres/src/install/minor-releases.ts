@@ -20,7 +20,7 @@ export const KNOWN_DEFECTS: Readonly<
   Record<'dumpOfReplica' | 'unloggedSequence' | 'replayDeadlock' | 'replayCrash' | 'freeSpaceMap', KnownDefect>
 > = {
   dumpOfReplica: {
-    effect: 'a parallel pg_dump of a replica can hide committed rows there for good, so dump the primary instead',
+    effect: 'a parallel pg_dump of a replica could hide committed rows there for good, so managed replicas refuse it',
     releases: { 14: [0, 25], 15: [0, 20], 16: [0, 16], 17: [0, 12], 18: [0, 7] },
     source: `${NOTES}/15.20/`,
   },

@@ -75,6 +75,7 @@ import {
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
 import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
+import { reconcileSnapshotExports } from './snapshot-exports.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
 import { promoteBySignal, UnqueryableReplicaTracker } from './unqueryable-replica.ts';
@@ -370,13 +371,15 @@ export class PostgresServer {
 
   /**
    * Restores the HBA rules that login and failover depend on, and reloads the server if needed. Also
-   * updates the password used for streaming. Returns descriptions of the restored rules.
+   * updates the password used for streaming, and whether snapshots may be exported. Returns descriptions
+   * of the restored rules.
    */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const changed =
       (await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : [];
     if (changed.length > 0 && this.#postmaster) this.reload();
     await refreshUpstreamPassfile(this.#spec);
+    await reconcileSnapshotExports(this.#spec, true);
     return changed;
   }
 
@@ -441,8 +444,12 @@ export class PostgresServer {
    * connections yet. There is no timeout. Aborting `signal` ends the wait, but not the promotion.
    */
   async promote(timeline: number | null, signal: AbortSignal): Promise<PromotionResult> {
-    if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, signal);
-    return await promoteServer(this.spec, this.#asRunningServer(), timeline, signal);
+    const result = (await this.isUnqueryableReplica())
+      ? await this.#promoteUnqueryable(timeline, signal)
+      : await promoteServer(this.spec, this.#asRunningServer(), timeline, signal);
+    // The promotion has succeeded in any case, and `reconcileConfigFiles` tries again.
+    await reconcileSnapshotExports(this.spec, true).catch(() => undefined);
+    return result;
   }
 
   /**

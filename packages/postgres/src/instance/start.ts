@@ -19,6 +19,7 @@ import { markWrongCopy } from './database-copies.ts';
 import { fenceServer } from './fence.ts';
 import { prepareCronDirectory } from './pg-cron.ts';
 import { writeReplicationSettings } from './replication.ts';
+import { reconcileSnapshotExports } from './snapshot-exports.ts';
 
 /**
  * The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches,
@@ -69,6 +70,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   }
   if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
+  await reconcileSnapshotExports(spec, false);
   return [...(await computeStartupArgs(spec, startRole.role)), ...cronArgs];
 }
 
