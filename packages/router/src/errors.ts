@@ -85,8 +85,8 @@ export const protocolViolationError = (message: string): RouterFailure => fatal(
 export const unsupportedProtocolError = (message: string): RouterFailure => fatal('0A000', message);
 export const internalError = (): RouterFailure => fatal('XX000', 'internal router error');
 export const tooManyClientsError = (): RouterFailure => fatal('53300', 'sorry, too many clients already');
-export const roleConnectionLimitError = (user: string): RouterFailure =>
-  fatal('53300', `too many connections for role "${user}"`);
+export const connectionLimitError = (kind: 'role' | 'database', name: string): RouterFailure =>
+  fatal('53300', `too many connections for ${kind} "${name}"`);
 export const tooManyFailedLoginsError = (): RouterFailure =>
   fatal(
     '28000',

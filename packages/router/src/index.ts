@@ -23,12 +23,12 @@ export { IS_USER_SECRET_TRUSTED_SQL } from './backend/user-secret.ts';
 export { loadSqlParser } from './catalog/sql-parser.ts';
 export {
   authUnavailableError,
+  connectionLimitError,
   invalidStartupParameterError,
   missingUserError,
   noServerAvailableError,
   protocolViolationError,
   RouterFailure,
-  roleConnectionLimitError,
   serversReplacedError,
   shutdownError,
   terminatedError,

@@ -8,12 +8,12 @@ import { type AccessRule, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
   authUnavailableError,
+  connectionLimitError,
   invalidStartupParameterError,
   type LoginSettingsResult,
   missingUserError,
   protocolViolationError,
   resolveLoginSettings,
-  roleConnectionLimitError,
   tooManyFailedLoginsError,
   wrongPasswordError,
 } from '@understudy/router';
@@ -181,7 +181,10 @@ export class ClientAcceptor {
         .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
       if (socket.destroyed) return CLOSED;
       if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
-        throw roleConnectionLimitError(user);
+        throw connectionLimitError('role', user);
+      // The server enforces other limits on backends, but a new client may need none. It sees a walsender itself.
+      if (kind === 'session' && login.closedBy !== null)
+        throw connectionLimitError(login.closedBy, attempt[login.closedBy === 'role' ? 'user' : 'database']);
       const requestedSettings = resolveLoginSettings(parameters, this.#options, login.routerSettings);
       if (!requestedSettings.ok) throw invalidStartupParameterError(requestedSettings.message);
       const protocolMinorVersion = kind === 'replication' ? 0 : negotiated.minor;

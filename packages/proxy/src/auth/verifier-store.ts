@@ -385,7 +385,7 @@ export class ScramVerifierStore {
 
   /**
    * Looks up a role in the users file. The verifier is derived with the servers' salt, so that the keys from the
-   * client's login also work on the servers. The role's connection limit is left to the servers to enforce.
+   * client's login also work on the servers. A connection limit above 0 is left to the servers to enforce.
    */
   async #fetchFromUsersFile(
     user: string,
@@ -502,7 +502,7 @@ function parseRoleRecord([row]: Rows): RoleRecord | null {
 /** The role's password and attributes are a fact of their own, so that they also hold for logins to other databases. */
 const listRoleFacts = (user: string, database: string, [row]: Rows, role: RoleRecord | null): readonly RoleFact[] => [
   toRoleFact(['role', user], [row?.[0], role && getRoleAttributes(role.login)]),
-  toRoleFact(['login', user, database], [role?.login.signature]),
+  toRoleFact(['login', user, database], [role?.login.signature, role?.login.closedBy]),
 ];
 
 /** True if the database's encoding cannot hold a client's text. That must not cost other logins their connection. */

@@ -13,6 +13,10 @@ export interface LoginProfile {
   readonly signature: string;
   /** OID of the database, or '' if unknown. */
   readonly databaseOid: string;
+  /** Whose CONNECTION LIMIT of 0 keeps the login out. Null also if the server would give another reason first. */
+  readonly closedBy: 'role' | 'database' | null;
+  /** True if the server has the settings of pgaudit, which any role can see. */
+  readonly isAudited: boolean;
   /** True if the database has a login event trigger (PostgreSQL 17), which can make every session different. */
   readonly hasLoginTrigger: boolean;
   /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
@@ -47,6 +51,8 @@ export interface LoginProfile {
 export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
   databaseOid: '',
+  closedBy: null,
+  isAudited: false,
   hasLoginTrigger: false,
   hasDateStyle: false,
   hasRole: false,
@@ -58,7 +64,7 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
-const COLUMN_COUNT = 6;
+const COLUMN_COUNT = 8;
 const ROUTER_SETTING_PREFIX = 'understudy.';
 const DATE_STYLE_PREFIX = 'DateStyle=';
 const PRELOAD_PREFIXES = ['session_preload_libraries=', 'local_preload_libraries='];
@@ -76,6 +82,9 @@ const LOGIN_PROFILE_COLUMNS = `
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
     CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END),
   d.oid,
+  CASE WHEN r.rolsuper OR NOT r.rolcanlogin THEN NULL WHEN r.rolconnlimit OPERATOR(pg_catalog.=) 0 THEN 'role'
+    WHEN d.datconnlimit OPERATOR(pg_catalog.=) 0 AND d.datallowconn AND pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT') THEN 'database' END,
+  pg_catalog.current_setting('pgaudit.log', true) IS NOT NULL,
   d.dathasloginevt,
   pg_catalog.pg_conf_load_time(),
   CASE WHEN r.rolsuper THEN pg_catalog.current_setting('superuser_reserved_connections')::pg_catalog.int4 ELSE 0 END
@@ -101,7 +110,7 @@ const LOGIN_PROFILE_COLUMNS = `
 export const buildLoginProfileQuery = (firstColumns = 'true', roles = 'pg_catalog.pg_roles'): string =>
   `SELECT ${firstColumns}, ${LOGIN_PROFILE_COLUMNS}
    FROM ${roles} AS r CROSS JOIN (SELECT false AS dathasloginevt) AS absent
-     LEFT JOIN LATERAL (SELECT oid, datallowconn, dathasloginevt FROM pg_catalog.pg_database
+     LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit, dathasloginevt FROM pg_catalog.pg_database
        WHERE datname OPERATOR(pg_catalog.=) $2::pg_catalog.name) AS d ON true
    WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name`;
 
@@ -119,12 +128,16 @@ const getPrecedence = ([role, database]: StoredSettings): number => 2 * Number(r
  */
 export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
   if (row === undefined || row.length < COLUMN_COUNT) return UNKNOWN_LOGIN_PROFILE;
-  const [attributes, database, trigger, configLoadTime, reserved, settings] = row.slice(-COLUMN_COUNT);
+  const [attributes, database, closedBy, audited, trigger, configLoadTime, reserved, settings] = row.slice(
+    -COLUMN_COUNT,
+  );
   const stored = (JSON.parse(settings ?? '[]') as StoredSettings[]).sort((a, b) => getPrecedence(a) - getPrecedence(b));
   const entries = stored.flatMap(each => each[3]);
   return {
     signature: `${attributes} ${stored.map(each => `${getPrecedence(each)}:${each[2]}`)}`,
     databaseOid: database ?? '',
+    closedBy: closedBy === 'role' || closedBy === 'database' ? closedBy : null,
+    isAudited: audited === 't',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: entries.some(entry => entry.startsWith(DATE_STYLE_PREFIX)),
     hasRole: entries.includes('role'),
