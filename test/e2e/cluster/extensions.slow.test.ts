@@ -59,6 +59,9 @@ it('G14: pg_stat_statements is preloaded without a client error, and is added up
   for (const view of ['pg_stat_statements', 'public.pg_stat_statements'])
     await client.query(`SELECT count(*) FROM ${view}`);
   expect(notices).toEqual([expect.stringContaining('only the primary'), expect.stringContaining('only the primary')]);
+
+  await client.query('ALTER TABLE items ADD PRIMARY KEY (id)');
+  expect((await cluster.command('activity', 'indexes')).stdout).toMatch(/items_pkey.*unused, enforces a constraint/);
   await client.end();
 });
 

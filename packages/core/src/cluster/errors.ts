@@ -166,6 +166,11 @@ export const ERROR_CATALOG = {
     action: 'The command can be repeated. A proxy that restarts opens new backends anyway.',
     exit: 'error',
   },
+  'index-statistics-unavailable': {
+    message: 'No member has given its index statistics: {why}.',
+    action: '`understudy status` shows the members. `--database` limits the command to one database.',
+    exit: 'error',
+  },
   'statistics-unavailable': {
     message: 'There are no statement statistics: {why}.',
     action: '`understudy extension add pg_stat_statements` turns them on.',

@@ -1,4 +1,4 @@
-// The HTTP routes for extensions. Statement statistics need the token, because they reveal what an application does.
+// The HTTP routes for extensions. Statistics need the token, because they reveal what an application does.
 
 import type { Hono } from 'hono';
 import * as z from 'zod';
@@ -18,6 +18,8 @@ const statisticsQuerySchema = z.object({
   limit: z.coerce.number().int().min(1).max(5000).default(20),
 });
 
+const indexesQuerySchema = z.object({ database: z.string().min(1).max(63).optional() });
+
 export function addExtensionRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.post('/extensions', ...guards, async c => {
@@ -27,5 +29,9 @@ export function addExtensionRoutes(app: Hono, facade: ClusterFacade): void {
   app.get('/statement-statistics', ...guards, async c => {
     const { order, limit } = validateRequest(statisticsQuerySchema, c.req.query());
     return c.json(await facade.extensions.statementStatistics(order, limit));
+  });
+  app.get('/index-statistics', ...guards, async c => {
+    const { database } = validateRequest(indexesQuerySchema, c.req.query());
+    return c.json(await facade.extensions.indexStatistics(database));
   });
 }

@@ -8,6 +8,7 @@ import type { StatementSample } from '@understudy/core/routing';
 import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { EtcdNodeStatus } from '@understudy/store/etcd';
 import type {
+  IndexStatisticsResponse,
   OperationResult,
   SettingsResponse,
   StatementOrder,
@@ -151,6 +152,8 @@ export interface AddExtensionRequest {
 export interface ExtensionsController {
   add(request: AddExtensionRequest, timeoutMs: number): Promise<OperationResult>;
   statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse>;
+  /** `database` is undefined for all. */
+  indexStatistics(database: string | undefined): Promise<IndexStatisticsResponse>;
 }
 
 /** Lists and stops the clients of all routers and servers. */

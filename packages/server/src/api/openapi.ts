@@ -171,6 +171,12 @@ function readOnlyPaths(): Json {
       ],
       { security: token },
     ),
+    '/index-statistics': get(
+      'The scans and sizes of indexes, added up over all members.',
+      jsonResponse('IndexStatistics', 'The indexes, the least used first.'),
+      [queryParameter('database', 'Only the indexes of this database.', { type: 'string' })],
+      { security: token },
+    ),
     '/metrics': get('Metrics for Prometheus.', textResponse('text/plain', "Prometheus' text format.")),
     '/url': get(
       'Where to connect, with the password.',

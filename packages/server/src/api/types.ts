@@ -1,7 +1,7 @@
 // The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
 // `npm run docs -- reference` generates response-schemas.json from them, for the OpenAPI document.
 
-import type { ActivityResponse, StopResult } from '@understudy/core/activity';
+import type { ActivityResponse, IndexUsage, StopResult } from '@understudy/core/activity';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type {
   ClusterEvent,
@@ -38,6 +38,7 @@ export interface ApiResponses {
   readonly Activity: ActivityResponse;
   readonly StoppedClients: StopResult;
   readonly StatementStatistics: StatementStatisticsResponse;
+  readonly IndexStatistics: IndexStatisticsResponse;
   readonly Tour: TourStatus;
   readonly TourChapter: TourChapter;
   readonly OperationResult: OperationResult;
@@ -471,6 +472,13 @@ export interface StatementStatistics {
   readonly meanMs: number;
   readonly rows: Integer;
   readonly callsByMember: Readonly<Record<MemberId, Integer>>;
+}
+
+/** The response of GET /index-statistics. */
+export interface IndexStatisticsResponse {
+  readonly indexes: readonly IndexUsage[];
+  /** The members whose statistics could not be read. While there is one, no index is called unused. */
+  readonly missingMembers: readonly MemberId[];
 }
 
 /** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */

@@ -49,6 +49,7 @@ import { ClusterAccessController } from './cluster-access.ts';
 import { ClusterSettingsController, type OwnSettingsDeps } from './cluster-settings.ts';
 import { ConnectionUrls, type ConnectionUrlsDeps } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
+import { readIndexStatistics } from './index-statistics.ts';
 import { moveMember } from './member-move.ts';
 import { type MemberStopOptions, prepareMemberStop } from './member-stop.ts';
 import { PrimaryChanger } from './primary-change.ts';
@@ -163,6 +164,8 @@ export class OperationRunner implements ClusterFacade {
         ),
       statementStatistics: (order, limit) =>
         readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), order, limit),
+      indexStatistics: database =>
+        readIndexStatistics(this.status().members, member => this.#urls.memberEndpoint(member), database),
     };
     this.testing = new TestActionRunner({
       context: this.#context,

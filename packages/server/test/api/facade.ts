@@ -139,6 +139,7 @@ export class FakeClusterFacade implements ClusterFacade {
   };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
+    indexStatistics: async () => ({ indexes: [], missingMembers: [] }),
     statementStatistics: async () => ({ statements: [], missingMembers: [] }),
   };
 

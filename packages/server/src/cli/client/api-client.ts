@@ -17,6 +17,7 @@ import responseSchemas from '../../api/response-schemas.json' with { type: 'json
 import type {
   ApiResponses,
   ErrorResponse,
+  IndexStatisticsResponse,
   OperationPlanResponse,
   ResourceUsageResponse,
   SettingsResponse,
@@ -43,6 +44,8 @@ const MAX_MESSAGE_CHARACTERS = 1_000_000;
 const RESOURCE_USAGE_TIMEOUT_MS = 1000;
 /** Timeout for GET /plan, which may wait for the agents' reports and query servers. */
 const PLAN_TIMEOUT_MS = 60_000;
+/** The server gives each member a minute. */
+const INDEX_STATISTICS_TIMEOUT_MS = 90_000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
 const PROXY_STATUS_SHAPE = objectShape({ verdict: 'string', members: 'array', router: 'object' });
@@ -124,6 +127,11 @@ export class ApiClient {
   async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {
     const path = `/statement-statistics?order=${order}&limit=${limit}`;
     return await this.#getJson('StatementStatistics', path, PLAN_TIMEOUT_MS);
+  }
+
+  async indexStatistics(database: string | undefined): Promise<IndexStatisticsResponse> {
+    const query = database === undefined ? '' : `?${new URLSearchParams({ database })}`;
+    return await this.#getJson('IndexStatistics', `/index-statistics${query}`, INDEX_STATISTICS_TIMEOUT_MS);
   }
 
   /** Returns the text of the access rules, or null if the cluster has none. */

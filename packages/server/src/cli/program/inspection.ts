@@ -92,6 +92,12 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     )
     .option('--limit <count>', 'how many statements to show', integerParser(1, 5000), 20);
   define(
+    activity,
+    'indexes',
+    'Show the scans and sizes of indexes, added up over all members.',
+    () => import('../commands/workload/indexes.ts'),
+  ).option('--database <name>', 'only the indexes of this database');
+  define(
     program,
     'reconnect',
     'Replace the pooled backends. Clients stay connected.',
