@@ -2,7 +2,7 @@
 // topology itself.
 
 import { createConnection } from 'node:net';
-import { DEFAULT_READ_POLICY, type RoutableServer, type Topology } from '@understudy/core/routing';
+import { DEFAULT_READ_POLICY, type RoutableServer, type Topology, USAGE_TURNS } from '@understudy/core/routing';
 import { cloneServer } from '@understudy/postgres/datadir';
 import { ProxyServer } from '@understudy/proxy';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
@@ -21,6 +21,8 @@ import { until } from './wait.ts';
 // These routers stall whenever the test process does. They would then consider their replicas unresponsive and read
 // from the primary. No option controls this timeout, so the default is changed.
 Object.assign(DEFAULT_READ_POLICY.balance, { maxSilenceMs: 20_000 });
+// Nor may the duration of a test decide whether one of its reads takes a turn on the primary.
+Object.assign(USAGE_TURNS, { firstDelayMs: Number.POSITIVE_INFINITY });
 
 /** A topology source that the test updates by hand. */
 export class ManualTopology implements TopologySource {

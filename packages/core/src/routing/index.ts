@@ -48,5 +48,6 @@ export * from './stats/traffic.ts';
 export * from './stats/unused-replicas.ts';
 export * from './topology.ts';
 export * from './unusable-replicas.ts';
+export * from './usage-turns.ts';
 export * from './wait-queue.ts';
 export * from './xid-boundaries.ts';

@@ -45,6 +45,10 @@ const ROUTE_REASONS = {
     description: 'a costly read, which the router now and then tries on the primary to compare the costs',
     advice: 'This concerns about 1 % of such reads. routing.readsOnPrimary: never turns it off.',
   },
+  'usage-turn': {
+    description: 'a frequent read, which now and then runs on the primary so that its indexes count as used there',
+    advice: 'Each worker does this about once a minute for each such read. routing.readsOnPrimary: never turns it off.',
+  },
   'no-replica': {
     description:
       'a read, but no replica is available: none is running, or all have failed, are paused, lag or do not respond',
@@ -192,6 +196,7 @@ const AVOIDABLE_REASONS: ReadonlySet<RouteReasonCode> = new Set([
   'primary-takes-reads',
   'cheaper-on-primary',
   'primary-trial',
+  'usage-turn',
   'no-replica',
   'replicas-stale',
   'replicas-late',

@@ -1,13 +1,18 @@
-// Keeps a `CostComparison` for each costly read, and measures whether the replicas are merely busy.
+// Keeps a `CostComparison` for each costly read, and measures whether the replicas are merely busy. Also keeps
+// the `UsageTurns` of each quick read.
 
+import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
-import { CostComparison, type RouteReason, routeReason } from '@understudy/core/routing';
-import type { StatementCacheEntry } from '@understudy/sql';
+import { CostComparison, type RouteReason, routeReason, UsageTurns } from '@understudy/core/routing';
+import { getBuiltinCategory, type StatementCacheEntry } from '@understudy/sql';
 import type { PositionTracker } from './position-tracker.ts';
 
 export const CHEAPER_ON_PRIMARY: RouteReason = routeReason('cheaper-on-primary');
 const PRIMARY_TRIAL = routeReason('primary-trial');
+const USAGE_TURN = routeReason('usage-turn');
 
+/** A longer read is a report, which must not burden the primary. */
+const MAX_USAGE_TURN_MS = 100;
 /** A quicker read is not even watched. */
 const MIN_WATCHED_MS = 1;
 /** The duration of a larger response depends on the network. */
@@ -29,6 +34,8 @@ interface ReadRun {
 export class ReadCosts {
   readonly #positions: Readonly<PositionTracker>;
   readonly #comparisons = new WeakMap<StatementCacheEntry, CostComparison>();
+  /** Null for a read that names none of the application's relations or functions. */
+  readonly #usageTurns = new WeakMap<StatementCacheEntry, UsageTurns | null>();
 
   constructor(positions: Readonly<PositionTracker>) {
     this.#positions = positions;
@@ -41,8 +48,21 @@ export class ReadCosts {
   /** Returns why this run of the read belongs on the primary, or null. */
   takePrimaryTurn(statement: StatementCacheEntry, role: string): RouteReason | null {
     const comparison = this.#comparisons.get(statement);
-    if (comparison === undefined || !this.#mayUsePrimary(role) || !comparison.takePrimaryTurn()) return null;
-    return comparison.isCheaperOnPrimary ? CHEAPER_ON_PRIMARY : PRIMARY_TRIAL;
+    if (!this.#mayUsePrimary(role)) return null;
+    if (comparison?.takePrimaryTurn()) return comparison.isCheaperOnPrimary ? CHEAPER_ON_PRIMARY : PRIMARY_TRIAL;
+    return !comparison?.isCheaperOnPrimary && this.#offerUsageTurn(statement) ? USAGE_TURN : null;
+  }
+
+  /** Call this when a read has got a connection to the primary for the reason that `takePrimaryTurn` gave. */
+  onPrimaryTurn(statement: StatementCacheEntry): void {
+    this.#usageTurns.get(statement)?.recordTurn(performance.now());
+  }
+
+  #offerUsageTurn(statement: StatementCacheEntry): boolean {
+    let turns = this.#usageTurns.get(statement);
+    if (turns === undefined)
+      this.#usageTurns.set(statement, (turns = mayUseIndex(statement) ? new UsageTurns(performance.now()) : null));
+    return turns !== null && statement.runStats.meanDurationMs <= MAX_USAGE_TURN_MS && turns.offer(performance.now());
   }
 
   /** True if {@link record} needs a run of this duration. */
@@ -88,4 +108,13 @@ export class ReadCosts {
       replicaSeconds = Math.max(replicaSeconds, await measure(id));
     return replicaSeconds / primarySeconds;
   }
+}
+
+/** A read that asks whether it runs on a replica is a health check. */
+function mayUseIndex({ parsed: { referencedNames, functions } }: StatementCacheEntry): boolean {
+  if (functions.some(({ name }) => name === 'pg_is_in_recovery')) return false;
+  return (
+    referencedNames.relations.some(({ name }) => !name.startsWith('pg_')) ||
+    functions.some(({ name }) => getBuiltinCategory(name) === null)
+  );
 }

@@ -111,6 +111,7 @@ export class ReadDispatcher {
     const costReason = mayMove ? context.readCosts.takePrimaryTurn(request.texts[0]!, user) : null;
     if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
+      context.readCosts.onPrimaryTurn(request.texts[0]!);
       return this.#primary.dispatch(plan, costReason);
     }
     // No read stays on a lane for long enough to need protection.
