@@ -230,7 +230,7 @@ export class ProxyServer {
       cancel: key => this.#clients.cancelLocal(key),
       signal: async (processId, signal) => this.#clients.signalLocal(processId, signal),
       ask: this.askClients,
-      notify: async notification => this.#components?.peerHandler.handleNotification(notification),
+      notify: async notification => (await this.#components?.peerHandler.applyNotification(notification)) ?? 0,
     });
     // The sockets include those of clients that are still logging in.
     await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0).finally(stopServingPeers);
@@ -426,9 +426,9 @@ export class ProxyServer {
       cancel: key => this.#clients.cancel(key),
       signal: (processId, signal) => this.#clients.signal(processId, signal),
       ask: this.askClients,
-      notify: notification => {
-        this.#components?.peerHandler.handleNotification(notification);
-        return this.#worker.request({ kind: 'notification', notification });
+      notify: async notification => {
+        const own = this.#components?.peerHandler.applyNotification(notification);
+        return (await this.#peers.notifyWorkers(notification)) + ((await own) ?? 0);
       },
     });
   }

@@ -22,7 +22,7 @@ test.each<[object, boolean]>([
     return null;
   };
   const socket = new Socket().on('error', () => undefined);
-  servePeer(socket, { cancel: serve, signal: serve, notify: serve, ask: serve }, () => undefined);
+  servePeer(socket, { cancel: serve, signal: serve, notify: () => serve().then(() => 0), ask: serve }, () => undefined);
   socket.emit('data', `${JSON.stringify({ id: 1, ...request })}\n`);
   socket.destroy();
   expect(isReached).toBe(expected);

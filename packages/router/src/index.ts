@@ -60,6 +60,7 @@ export { SharedReplays } from './replay/shared-replays.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router, type RouterWorker } from './router.ts';
 export { MIN_CLIENT_PROCESS_ID } from './session/client-signals.ts';
+export { applyDatabaseNotification } from './session/database-commands.ts';
 export { explainRoute } from './session/explain.ts';
 export { Session } from './session/session.ts';
 export {

@@ -32,3 +32,9 @@ export function getInternalSessionSettings(major: number | null): Readonly<Recor
     ...((major ?? 0) >= TRANSACTION_TIMEOUT_VERSION && { transaction_timeout: '0' }),
   };
 }
+
+/**
+ * The application_name with which the testing API copies and replaces a database. Routers let its commands pass beside
+ * idle clients, and do not end those.
+ */
+export const TESTING_APPLICATION_NAME = 'understudy_testing';

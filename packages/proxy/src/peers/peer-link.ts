@@ -5,7 +5,7 @@ import { connect as connectTls } from 'node:tls';
 import { findShapeMismatch, type JsonShape, objectShape } from '@understudy/core/cluster';
 import type { Address } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
-import { readNextSocketChunk } from '@understudy/router';
+import { type RouterNotification, readNextSocketChunk } from '@understudy/router';
 import type { ClientsRequest, ClientsResponse } from '../activity/sources.ts';
 import type { ProxyOptions } from '../options.ts';
 import {
@@ -84,6 +84,7 @@ export function connectToPeer(
 interface PeerAnswer {
   readonly id: number;
   readonly user?: unknown;
+  readonly clients?: unknown;
   readonly response?: ClientsResponse | null;
 }
 
@@ -110,6 +111,12 @@ export class PeerLink {
   async ask(request: PeerRequest): Promise<string | null> {
     const { user } = await this.#send(request);
     return typeof user === 'string' ? user : null;
+  }
+
+  /** Resolves to the number of clients that the peer reports. An older version reports none. */
+  async notify(notification: RouterNotification): Promise<number> {
+    const { clients } = await this.#send(notification);
+    return typeof clients === 'number' ? clients : 0;
   }
 
   async askClients(request: ClientsRequest): Promise<ClientsResponse | null> {

@@ -54,6 +54,7 @@ export function isKnownRequest(request: PeerRequest | PeerClientsRequest | Clien
       return Number.isInteger(request.request?.workerIndex) && isKnownRequest(request.request);
     case 'list-backends':
       return true;
+    case 'show-clients':
     case 'replace-backends':
       return request.database === null || typeof request.database === 'string';
     case 'list-clients':

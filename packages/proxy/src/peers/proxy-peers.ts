@@ -67,17 +67,26 @@ export class ProxyPeers {
     ]).catch((error: Error) => this.#warn(error.message));
   }
 
-  /** Resolves when the other workers and peers have applied it, failed or timed out. Stopping peers may be later. */
-  async notify(notification: RouterNotification): Promise<void> {
-    const workers = this.#worker.request({ kind: 'notification', notification });
+  /**
+   * Resolves when the other workers and peers have applied it, failed or timed out, to the number of clients that they
+   * have reported. Stopping peers may be later.
+   */
+  async notify(notification: RouterNotification): Promise<number> {
+    const workers = this.notifyWorkers(notification);
     void Promise.allSettled([this.askStoppingPeers(notification), this.#askThroughOtherWorkers(notification)]);
     const send = ([name, address]: readonly [string, Address]) =>
-      this.#awaitIfResponsive(name, this.#getLink(name, address).ask(notification));
+      this.#awaitIfResponsive(name, this.#getLink(name, address).notify(notification));
     const lists = this.#listPeers().map(async (peers, i) => {
       const sent = peers.then(found => found.map(send));
-      await Promise.all((await this.#awaitIfResponsive(`the address of ${this.#options.peers[i - 1]}`, sent)) ?? []);
+      return await sum((await this.#awaitIfResponsive(`the address of ${this.#options.peers[i - 1]}`, sent)) ?? []);
     });
-    await Promise.all([this.#awaitIfResponsive('another worker', workers), ...lists]);
+    return await sum([this.#awaitIfResponsive('another worker', workers), ...lists]);
+  }
+
+  /** Like `notify`, but only for the other workers of this proxy. */
+  async notifyWorkers(notification: RouterNotification): Promise<number> {
+    const responses = await this.#worker.request({ kind: 'notification', notification });
+    return await sum(responses.map(each => (each.kind === 'notification' ? each.clients : 0)));
   }
 
   /** Resolves to null if `work` fails or is not awaited. */
@@ -241,4 +250,8 @@ function findRole(answers: readonly Answer[]): Answer {
       return messages.length === 0 ? null : Promise.reject(new Error(messages.join('; ')));
     },
   );
+}
+
+async function sum(counts: readonly (number | Promise<number | null>)[]): Promise<number> {
+  return (await Promise.all(counts)).reduce((total: number, count) => total + (count ?? 0), 0);
 }

@@ -49,7 +49,7 @@ export function authenticatePeer(
 }
 
 export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'> &
-  Pick<RouterSource, 'ask'> & { notify(notification: RouterNotification): Promise<unknown> };
+  Pick<RouterSource, 'ask'> & { notify(notification: RouterNotification): Promise<number> };
 
 /**
  * Answers each signal with the role of the client that it names, or with null if this proxy has no such client. If the
@@ -69,8 +69,8 @@ export function servePeer(socket: Socket, clients: PeerClients, onStopping: () =
       case 'definition-changed':
       case 'prepared':
       case 'close-idle':
-        await clients.notify(request);
-        return {};
+      case 'show-clients':
+        return { clients: await clients.notify(request) };
       default:
         throw new Error('the peer has sent no request');
     }

@@ -1,7 +1,7 @@
 // Handles the requests and notifications that a proxy worker receives from the other workers.
 
 import { performance } from 'node:perf_hooks';
-import type { RouterNotification, SessionContext } from '@understudy/router';
+import { applyDatabaseNotification, type RouterNotification, type SessionContext } from '@understudy/router';
 import type { RouterSource } from '../activity/sources.ts';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
@@ -50,8 +50,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
     switch (request.kind) {
       case 'notification':
-        this.handleNotification(request.notification);
-        return { kind: 'notification' };
+        return { kind: 'notification', clients: await this.applyNotification(request.notification) };
       case 'table':
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
       case 'clients':
@@ -69,7 +68,17 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     }
   }
 
-  handleNotification(notification: WorkerPeerNotification | RouterNotification): void {
+  /** Resolves to the number of clients that the notification asks for, or to 0. */
+  async applyNotification(notification: RouterNotification): Promise<number> {
+    if (notification.kind === 'close-idle' || notification.kind === 'show-clients')
+      return await applyDatabaseNotification(this.#context(), notification);
+    this.handleNotification(notification);
+    return 0;
+  }
+
+  handleNotification(
+    notification: WorkerPeerNotification | Exclude<RouterNotification, { kind: 'close-idle' | 'show-clients' }>,
+  ): void {
     switch (notification.kind) {
       case 'definition-changed':
         this.#context().databases.onSchemaChange(notification.database, notification.change);
@@ -79,10 +88,6 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         return;
       case 'prepared':
         this.#context().databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
-        return;
-      case 'close-idle':
-        this.#context().pools.invalidateConnectionsTo(notification.database);
-        this.#context().databases.closeCatalogConnection(notification.database);
         return;
       case 'extension-updated':
         this.#context().pools.replaceConnections(notification.database);

@@ -25,7 +25,7 @@ export type WorkerPeerRequest =
   | { readonly kind: 'stopping-peers'; readonly request: PeerRequest };
 
 export type WorkerPeerResponse =
-  | { readonly kind: 'notification' }
+  | { readonly kind: 'notification'; readonly clients: number }
   | { readonly kind: 'signal' | 'cancel' | 'stopping-peers'; readonly user: string | null }
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[WorkerTableName][] }
   | { readonly kind: 'clients'; readonly response: ClientsResponse | null }

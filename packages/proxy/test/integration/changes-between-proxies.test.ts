@@ -173,5 +173,5 @@ test('G18: a silent proxy is awaited once', async () => {
   await notify();
   expect(warnings).toEqual([expect.stringContaining(`127.0.0.1:${port}`)]);
   const nextTurn = new Promise(resolve => setImmediate(resolve, 'still waiting'));
-  expect(await Promise.race([notify(), nextTurn])).toBeUndefined();
+  expect(await Promise.race([notify(), nextTurn])).toBe(0);
 });

@@ -1,6 +1,7 @@
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { connect } from 'node:net';
+import { TESTING_APPLICATION_NAME } from '@understudy/core/cluster';
 import { backend, encodeStartupMessage, frontend, readErrorFields, SSL_REQUEST } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
@@ -272,6 +273,8 @@ describe('logging in through the proxy', () => {
   test('a client is never moved to a new database with the same name as its dropped one', async () => {
     const admin = await connectClient(fixture);
     await admin.query('CREATE DATABASE live');
+    // Another client's FORCE would end the client at once.
+    await admin.query(`SET application_name = ${TESTING_APPLICATION_NAME}`);
     const before = await connectClient(fixture, { database: 'live' });
     const ended = new Promise(resolve => before.once('end', resolve));
     await admin.query('DROP DATABASE live WITH (FORCE)');

@@ -65,10 +65,12 @@ export type RouterNotification =
    */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
   /**
-   * Idle connections to `database` must be closed, because a session is about to run a statement, such as DROP
-   * DATABASE, that fails if its target database has other connections.
+   * A session runs a statement, such as DROP DATABASE, that fails if `database` has other connections. Without a
+   * `step`, all connections to it must be closed, as soon as they are idle. See `DatabaseClients` for the steps.
    */
-  | { readonly kind: 'close-idle'; readonly database: string }
+  | { readonly kind: 'close-idle'; readonly database: string; readonly step?: 'vacate' | 'end-clients' }
+  /** A session is about to terminate backends, which must stand for the clients. Null means all databases. */
+  | { readonly kind: 'show-clients'; readonly database: string | null }
   /** The backends of `database` must be replaced, because they may have the extension's former library. */
   | { readonly kind: 'extension-updated'; readonly database: string };
 
@@ -105,8 +107,11 @@ export interface SessionContext {
   readonly garbageCollector: GarbageCollector;
   readonly uploads: UploadGate;
   readonly snapshotHolders: SnapshotHolders;
-  /** The other routers. `broadcast` resolves when they have applied the message, or after a timeout. */
-  readonly peers: { broadcast(notification: RouterNotification): Promise<void> };
+  /**
+   * The other routers. `broadcast` resolves when they have applied the message, or after a timeout. Its result is the
+   * number of clients that they have reported for the step `vacate`.
+   */
+  readonly peers: { broadcast(notification: RouterNotification): Promise<number> };
 }
 
 export type ClientSignal = 'cancel' | 'terminate';

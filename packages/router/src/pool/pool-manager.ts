@@ -18,6 +18,7 @@ import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '../options.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
 import { CatalogConnections } from './catalog-connections.ts';
 import { exchangeClaims } from './claim-exchange.ts';
+import { DatabaseClients } from './database-clients.ts';
 import type { PoolKey, ServerRole, WaitForReplicaReplay } from './open-connection.ts';
 import { BackendPool } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
@@ -75,6 +76,7 @@ export class PoolManager {
   readonly #usersToPrewarm = new Map<string, PoolUser>();
   readonly #connections: ConnectionRegistry;
   readonly #revokedLogins: RevokedLogins;
+  readonly databaseClients: DatabaseClients;
   /** When a wait last failed in each pool. */
   readonly #failedWaits = new Map<BackendPool, number>();
   #isDraining = false;
@@ -91,6 +93,7 @@ export class PoolManager {
     this.#connections = connections;
     this.#timer = timer;
     this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients, timer);
+    this.databaseClients = new DatabaseClients(this.#pools, clients, this.#revokedLogins);
     this.#queryServer = queryServer;
     this.#options = options;
     this.#waitForReplay = waitForReplay;
@@ -140,7 +143,10 @@ export class PoolManager {
             if (other.key.server.id === key.server.id) other.invalidateConnections();
         },
         onOpened: connection => this.#connections.add(connection, key.role),
-        onTerminated: () => this.#revokedLogins.onTerminated(key),
+        onTerminated: () => {
+          this.#revokedLogins.onTerminated(key);
+          this.databaseClients.onTerminated(key);
+        },
         onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
         onWaitFailed: () => this.#failedWaits.set(pool, performance.now()),
         isDraining: () => this.#isDraining && key.role === 'primary',
@@ -200,6 +206,7 @@ export class PoolManager {
    */
   onTopology(topology: Topology): void {
     this.#revokedLogins.onTopology(topology);
+    this.databaseClients.onTerm(topology.term);
     this.#isDraining = topology.primary.kind === 'draining';
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;

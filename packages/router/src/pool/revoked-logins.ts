@@ -36,7 +36,12 @@ export interface PoolClient {
   /** A pinned session has its connection, and needs no other. */
   readonly pinned: boolean;
   readonly activity: 'active' | 'idle' | 'in-transaction';
+  /** When the client logged in or was last active, on the monotonic clock. */
+  readonly activeAtMs: number;
+  /** True if its next request needs the client's own database to itself. */
+  readonly awaitsOwnDatabase: boolean;
   fail(failure: RouterFailure): void;
+  terminate(failure: RouterFailure): Promise<void>;
 }
 
 type GetPool = (server: RoutableServer, role: 'primary', term: number, user: PoolUser) => BackendPool;
@@ -89,11 +94,16 @@ export class RevokedLogins {
     this.#hadDatabaseCommand.add(user.identity);
   }
 
+  /** Gives the login an idle connection to the primary, unless that would take another's connection. Never rejects. */
+  logInIfRoom(user: PoolUser): Promise<void> {
+    return this.#logIn(user, ({ limits }) => limits.every(({ used, max }) => used < max));
+  }
+
   /** Never rejects. The pool reports a refusal to {@link onRefused}. */
-  async #logIn(user: PoolUser): Promise<void> {
+  async #logIn(user: PoolUser, mayUse = ({ openCount }: BackendPool): boolean => openCount === 0): Promise<void> {
     if (this.#topology?.primary.kind !== 'open') return;
     const pool = this.#getPool(this.#topology.primary.server, 'primary', this.#topology.term, user);
-    const connection = pool.openCount === 0 && (await pool.acquire().connection.catch(() => null));
+    const connection = mayUse(pool) && (await pool.acquire().connection.catch(() => null));
     if (connection) pool.release(connection);
   }
 

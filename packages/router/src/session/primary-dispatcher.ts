@@ -16,6 +16,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { FormerServerError } from '../backend/connection-registry.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
+import { FOR_CLIENT } from '../backend/pending-responses.ts';
 import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionLostError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import { OUTAGE_RETRY_MS, type RequestWaiter } from '../frontend/request-waiter.ts';
@@ -35,6 +36,7 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionCheckout } from './checkout.ts';
 import { prepareClientSignal } from './client-signals.ts';
+import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import { SequenceWait } from './sequence-wait.ts';
@@ -210,7 +212,7 @@ export class PrimaryDispatcher {
       if (hidden instanceof Promise) return this.#waiter.blockOnCancellable(request, hidden);
       if (hidden.length === 0) transaction.confirmReplicaReads();
     }
-    if (description.signalsBackend && last !== undefined) return 'blocked';
+    if (description.concernsOtherClients && last !== undefined) return 'blocked';
     const mayVacuum = server !== null && request.statements[0]?.kind === 'utility';
     const feedback = mayVacuum ? this.feedback.beforeRequest(request) : null;
     return feedback === null || feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
@@ -259,10 +261,14 @@ export class PrimaryDispatcher {
     return 'dispatched';
   }
 
-  async #prepareSignal(request: ClientRequest, connection: BackendConnection): Promise<void> {
+  async #prepareForOtherClients({ request, description }: RequestPlan, connection: BackendConnection): Promise<void> {
     try {
       if (this.#preamble.finish(connection)) await connection.run(frontend.SYNC);
-      request.progress.recordSignalHandler(await prepareClientSignal(this.#components, request, connection));
+      const handler = description.signalsBackend
+        ? await prepareClientSignal(this.#components, request, connection)
+        : FOR_CLIENT;
+      await makeWayForDatabaseCommands(this.#components, this.#waiter, request, connection);
+      request.progress.recordSignalHandler(handler);
     } catch (error) {
       if (!(error instanceof StatementRefused)) throw error;
       await this.#waiter.abortStatement(request, new RouterFailure(error.fields));
@@ -312,8 +318,8 @@ export class PrimaryDispatcher {
     }
     const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(plan, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
-    if (plan.description.signalsBackend && request.progress.signalHandler === null)
-      return this.#waiter.blockOn(this.#prepareSignal(request, connection));
+    if (plan.description.concernsOtherClients && request.progress.signalHandler === null)
+      return this.#waiter.blockOn(this.#prepareForOtherClients(plan, connection));
     if (!state.needsReplay && !this.#preamble.isQueuedOn(connection)) client.syncParameters(connection.parameters);
     const result = this.#sender.send(plan, connection, reason);
     // The checkout may have queued a command, and the connection is not idle until that has been answered.

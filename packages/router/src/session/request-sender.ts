@@ -25,7 +25,6 @@ import { SessionSpeculation } from '../speculation/session-speculation.ts';
 import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
-import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { chooseBatchTracking, createPendingCommit } from './plan/commit-tracking.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { planSend, type SendStep } from './plan/plan-send.ts';
@@ -100,7 +99,7 @@ export class RequestSender {
     else if (step.queriesId) requestTransactionId(connection, 'with-next-response', state.transaction!.awaitId());
     else if (commit?.idQueryTiming === 'before-commit' && commit.checksSettings)
       checkCommitSettings(commit, connection);
-    if (plan.description.readsStatementStatistics) noticeStatisticsOfOneServer(this.#components, request, connection);
+    if (plan.description.readsStatistics) noticeStatisticsOfOneServer(this.#components, request, connection);
     const preamble = this.#preamble.finish(connection);
     const entry = createInFlightRequest(request, connection, reason, step, preamble, performance.now());
     inFlight.push(entry);
@@ -108,7 +107,6 @@ export class RequestSender {
     context.freshness.onReadStarted(connection.member, entry.sentAtMs);
     request.progress.beginAttempt('dedicated', step.statusBefore !== 'I');
     recordRoute(request, connection.member, reason, connection);
-    makeWayForDatabaseCommands(this.#components, request);
     this.#queueMessages(entry);
     if (step.readsSettingsBack)
       state.settings.prefetchReadBack(

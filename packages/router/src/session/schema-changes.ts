@@ -123,7 +123,7 @@ export class SchemaChangeTracker {
   #onStatement(statement: Statement, isAborted: boolean): void {
     const { context } = this.#components;
     this.#report(this.#pending.apply(statement, isAborted));
-    afterDatabaseCommand(context, statement);
+    afterDatabaseCommand(this.#components, statement);
     this.#hasOutdatedBackends ||= statement.facts.has('updates-extension');
     if (statement.kind === 'utility' && statement.vacuum) context.positions.recordSchemaChange();
     if (statement.kind !== 'transaction' || statement.control.kind !== 'commit-prepared') return;

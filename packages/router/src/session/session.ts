@@ -634,6 +634,17 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.backends.user;
   }
 
+  get activeAtMs(): number {
+    return this.#history.activeAtMs;
+  }
+
+  get awaitsOwnDatabase(): boolean {
+    const { queue, database } = this.#components;
+    return (
+      queue.head?.statements.some(({ type, subject }) => type === 'whole-database' && subject === database) ?? false
+    );
+  }
+
   get isStarting(): boolean {
     return this.#isStarting;
   }

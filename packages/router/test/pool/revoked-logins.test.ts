@@ -13,7 +13,16 @@ test.each([
 ])('a transaction whose login has been refused with %s for %i ms is ended: %s', (code, elapsedMs, isEnded) => {
   const key = { role: 'primary', user: { identity: { user: 'app' } } } as PoolKey;
   const fail = vi.fn();
-  const client: PoolClient = { user: key.user, isStarting: false, pinned: false, activity: 'in-transaction', fail };
+  const client: PoolClient = {
+    user: key.user,
+    isStarting: false,
+    activeAtMs: 0,
+    awaitsOwnDatabase: false,
+    terminate: vi.fn(),
+    pinned: false,
+    activity: 'in-transaction',
+    fail,
+  };
   const logins = new RevokedLogins(new Map(), () => expect.unreachable(), new Set([client]), new BackgroundTimer());
   logins.stop();
   logins.onTopology({ primary: { kind: 'open' } } as Topology);

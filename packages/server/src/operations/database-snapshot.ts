@@ -1,7 +1,7 @@
 // Saves the application's database as a template database, and replaces it with a copy of that. The statements go
-// through the router, which then closes its pooled connections to the database.
+// through the router, which then closes its pooled connections to the database, and keeps its idle clients.
 
-import { UnderstudyError } from '@understudy/core/cluster';
+import { TESTING_APPLICATION_NAME, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { getFirstRow } from '@understudy/postgres/client';
 import pg from 'pg';
@@ -173,6 +173,7 @@ async function withClient<T>(
 ): Promise<T> {
   const client = new pg.Client({
     connectionString: Object.assign(new URL(url), { pathname: `/${database}` }).href,
+    application_name: TESTING_APPLICATION_NAME,
     // These override the defaults that a test may have given the role.
     options:
       '-c understudy.consistency=strong -c statement_timeout=0 -c default_transaction_read_only=off -c search_path=pg_catalog',

@@ -5,7 +5,7 @@ import type { TransactionStmtKind } from '@pgsql/types';
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource, COMMIT_SETTINGS } from '../catalog/function-source.ts';
 import { type CatalogChange, describeStatement, type StatementFact, type UnparsedType } from '../statement/facts.ts';
-import type { SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
+import type { DatabaseCommand, SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
 import { type ClassificationReasonCode, toReason } from '../statement/reasons.ts';
 import { parseRouterShow } from '../statement/router-commands.ts';
 import {
@@ -75,8 +75,9 @@ const maintenance = (...facts: StatementFact[]): Statement & { readonly kind: 'u
   ...describeStatement('maintenance', 'maintenance', facts),
 });
 
-const wholeDatabase = (name = ''): Statement => ({
+const wholeDatabase = (action: DatabaseCommand['action'], name = '', target = ''): Statement => ({
   kind: 'write',
+  databaseCommand: { action, target },
   ...describeStatement('whole-database', [toReason('whole-database', name)]),
 });
 
@@ -152,19 +153,23 @@ const STATEMENT_KINDS: { readonly [Type in keyof NodeFields]?: StatementKind<Nod
   AlterSystemStmt: { classify: (fields, input) => classifyCommand(maintenance('alters-system'), fields, input) },
 
   // Databases
-  CreatedbStmt: command(({ options }) => wholeDatabase(getOptionText(options, 'template') ?? 'template1')),
-  DropdbStmt: command(({ dbname }) => wholeDatabase(dbname)),
+  CreatedbStmt: command(({ dbname, options }) =>
+    wholeDatabase('copy', getOptionText(options, 'template') ?? 'template1', dbname),
+  ),
+  DropdbStmt: command(({ dbname, options }) =>
+    wholeDatabase(getOptions(options).has('force') ? 'force-drop' : 'drop', dbname),
+  ),
   AlterDatabaseStmt: {
     classify: (fields, input) =>
       getOptions(fields.options).has('tablespace')
-        ? toClassifiedStatement(wholeDatabase(fields.dbname))
+        ? toClassifiedStatement(wholeDatabase('move', fields.dbname, getOptionText(fields.options, 'tablespace') ?? ''))
         : classifyDdl(fields, input),
   },
   RenameStmt: {
     isSelfContained: ({ renameType }) => renameType !== 'OBJECT_SCHEMA',
     classify: (fields, input) =>
       fields.renameType === 'OBJECT_DATABASE'
-        ? toClassifiedStatement(wholeDatabase(fields.subname))
+        ? toClassifiedStatement(wholeDatabase('rename', fields.subname, fields.newname))
         : classifyDdl(fields, input),
   },
 

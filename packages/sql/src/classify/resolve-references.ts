@@ -69,6 +69,7 @@ export class ResolvedReferences {
       const effect = getSessionEffectOfCall(call);
       if (effect) this.effects.push(effect);
       const qualifiedName = formatName(call);
+      if (call.name === 'pg_stat_get_numscans') this.facts.add('reads-usage-statistics');
       if (readsServerSetting(call))
         this.callCauses.push(toReason('function-of-server', `${qualifiedName}(${call.constantArguments[0] ?? '…'})`));
       if (names.has(qualifiedName)) continue;
@@ -110,6 +111,7 @@ export class ResolvedReferences {
     this.isUnrepeatable ||= references.samplesTable;
     for (const relation of references.relations) {
       const { schema, name } = relation;
+      if (USAGE_VIEW.test(name)) this.facts.add('reads-usage-statistics');
       const effects = facts.getRelationEffects(schema, name);
       if (effects?.isPrimaryOnlyByKind) this.#apply(effects, 'relation-of-primary', this.dataCauses);
       // `StatementReferences.unreplicated` has the cause for a relation of the server or the session.
@@ -152,6 +154,8 @@ export class ResolvedReferences {
     this.sideEffects = maxSideEffectLevel(this.sideEffects, sideEffects);
   }
 }
+
+const USAGE_VIEW = /^pg_stat(?:io)?_(?:all|user)_(?:indexes|tables)$/;
 
 const formatName = ({ schema, name }: RelationName): string => (schema === null ? name : `${schema}.${name}`);
 

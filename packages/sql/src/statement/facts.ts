@@ -22,6 +22,8 @@ export type StatementFact =
   | 'runs-user-code'
   | 'may-commit'
   | 'reads-statement-statistics'
+  /** It reads how often tables or indexes were scanned. */
+  | 'reads-usage-statistics'
   /** DDL that neither runs nor defines code with session side effects (classify/ddl-side-effects.ts). */
   | 'stateless'
   /** DROP or CREATE OR REPLACE. */

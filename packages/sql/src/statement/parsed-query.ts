@@ -110,6 +110,13 @@ export interface FunctionCall {
   readonly name: string;
 }
 
+/** What a `whole-database` statement does with its subject. */
+export interface DatabaseCommand {
+  readonly action: 'drop' | 'force-drop' | 'rename' | 'move' | 'copy';
+  /** The new name, the tablespace or the copy. Empty for a drop. */
+  readonly target: string;
+}
+
 /**
  * One classified statement. A `write` definitely changes or locks something. A `read` has the syntax of a read, but may
  * still need the primary because of a function or relation.
@@ -117,7 +124,7 @@ export interface FunctionCall {
 export type Statement = StatementBase &
   (
     | { readonly kind: 'read' }
-    | { readonly kind: 'write' }
+    | { readonly kind: 'write'; readonly databaseCommand?: DatabaseCommand }
     | { readonly kind: 'transaction'; readonly control: TransactionControl }
     | { readonly kind: 'session'; readonly effect: SessionEffect }
     /** `vacuum` is set for VACUUM and CLUSTER. A rewrite and an ANALYZE each take an XID for each table. */

@@ -82,6 +82,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
   const changedCommitSettings = COMMIT_SETTINGS.filter(setting =>
     boundEffects.some(each => mayChangeSetting(each, name => name === setting)),
   );
+  const signalsBackend = request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/));
   return {
     queries,
     altersSystem: statements.some(({ facts }) => facts.has('alters-system')),
@@ -99,7 +100,8 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     readsBackendPid: request.executedTexts.some(
       ({ parsed }) => calls(parsed, /^pg_backend_pid$/) && parsed.referencedNames.relations.length === 0,
     ),
-    signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
+    signalsBackend,
+    concernsOtherClients: signalsBackend || statements.some(({ type }) => type === 'whole-database'),
     updatesExtension: request.statements.some(({ facts }) => facts.has('updates-extension')),
     changedCommitSettings,
     mayChangeCommitSettings:
@@ -109,7 +111,9 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       effects.some(({ kind }) => kind === 'execute') ||
       statements.some(({ type }) => type === 'do-block'),
     explicitLocks: findExplicitLocks(request),
-    readsStatementStatistics: statements.some(({ facts }) => facts.has('reads-statement-statistics')),
+    readsStatistics: statements.some(
+      ({ facts }) => facts.has('reads-statement-statistics') || facts.has('reads-usage-statistics'),
+    ),
     unresolvedNames: queries.flatMap(listUnresolvedNames),
     checkout: {
       runsQueries: statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'),

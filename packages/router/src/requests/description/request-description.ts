@@ -55,6 +55,8 @@ export interface RequestDescription {
   readonly readsBackendPid: boolean;
   /** True if the request calls pg_cancel_backend() or pg_terminate_backend(). */
   readonly signalsBackend: boolean;
+  /** It `signalsBackend`, or needs a database to itself. */
+  readonly concernsOtherClients: boolean;
   /** True if the request has ALTER EXTENSION … UPDATE. */
   readonly updatesExtension: boolean;
   /** Those of `COMMIT_SETTINGS` that the text itself may change. */
@@ -66,7 +68,7 @@ export interface RequestDescription {
    * can prove that an `unverifiable` lock, on a table or an advisory one, has had no other holder.
    */
   readonly explicitLocks: 'possible' | 'unverifiable' | null;
-  readonly readsStatementStatistics: boolean;
+  readonly readsStatistics: boolean;
   /** The functions and relations that the cached catalog has not resolved. */
   readonly unresolvedNames: readonly string[];
   /** The request's needs, if no statement before it can make it fail and it does not count as setup. */

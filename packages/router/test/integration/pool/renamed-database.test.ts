@@ -1,4 +1,5 @@
 import { once } from 'node:events';
+import { TESTING_APPLICATION_NAME } from '@understudy/core/cluster';
 import { expect, it, onTestFinished } from 'vitest';
 import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
@@ -42,7 +43,7 @@ it('G10: clients do not go on reading a database that was renamed on a direct co
   }
 });
 
-it('an idle client stays while its database is dropped through the router and created again with its OID', async () => {
+it('an idle client stays while its database is dropped by the testing API and created again with its OID', async () => {
   const fixture = await startProxyFixture(1);
   onTestFinished(() => fixture.close());
   const { primary } = fixture;
@@ -50,7 +51,9 @@ it('an idle client stays while its database is dropped through the router and cr
   await sql(primary, create);
   const connect = () => connectClient(fixture, { database: 'shop' });
   const [idle, writer, reader] = [await connect(), await connect(), await connect()];
-  await (await connectClient(fixture)).query('drop database shop with (force)');
+  await (await connectClient(fixture, { application_name: TESTING_APPLICATION_NAME })).query(
+    'drop database shop with (force)',
+  );
   // The router's own periodic login gets the same refusal, if it happens to come now.
   await expect(writer.query('create table t ()')).rejects.toMatchObject({ code: '3D000' });
   await expect(reader.query('select 1')).rejects.toMatchObject({ code: '3D000' });
