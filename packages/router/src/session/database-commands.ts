@@ -66,8 +66,8 @@ export async function makeWayForDatabaseCommands(
  * stay in a database that has been renamed.
  */
 export function afterDatabaseCommand(components: Components, statement: Statement): void {
+  if (statement.type !== 'whole-database') return;
   const action = getCommand(statement)?.action;
-  if (action === undefined) return;
   const isGone = action !== 'copy' && action !== 'move' && !isTestingApi(components);
   const step = isGone && ({ step: 'end-clients' } as const);
   void tellAllRouters(components.context, { kind: 'close-idle', database: statement.subject, ...step });
