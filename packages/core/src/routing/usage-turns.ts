@@ -22,10 +22,14 @@ export class UsageTurns {
     this.#dueAtMs = nowMs + USAGE_TURNS.firstDelayMs;
   }
 
-  /** Returns true if the run that begins now belongs on the primary. */
-  offer(nowMs: number): boolean {
+  /** Returns true if the run that begins now belongs on the primary, provided that a turn {@link isDue}. */
+  countRun(): boolean {
     if (--this.#runsLeft > 0) return false;
     this.#runsLeft = RUNS_BETWEEN_OFFERS;
+    return true;
+  }
+
+  isDue(nowMs: number): boolean {
     return nowMs >= this.#dueAtMs;
   }
 

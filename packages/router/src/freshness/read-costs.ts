@@ -48,21 +48,18 @@ export class ReadCosts {
   /** Returns why this run of the read belongs on the primary, or null. */
   takePrimaryTurn(statement: StatementCacheEntry, role: string): RouteReason | null {
     const comparison = this.#comparisons.get(statement);
-    if (!this.#mayUsePrimary(role)) return null;
-    if (comparison?.takePrimaryTurn()) return comparison.isCheaperOnPrimary ? CHEAPER_ON_PRIMARY : PRIMARY_TRIAL;
-    return !comparison?.isCheaperOnPrimary && this.#offerUsageTurn(statement) ? USAGE_TURN : null;
+    if (comparison !== undefined && this.#mayUsePrimary(role) && comparison.takePrimaryTurn())
+      return comparison.isCheaperOnPrimary ? CHEAPER_ON_PRIMARY : PRIMARY_TRIAL;
+    let turns = this.#usageTurns.get(statement);
+    if (turns === undefined)
+      this.#usageTurns.set(statement, (turns = mayUseIndex(statement) ? new UsageTurns(performance.now()) : null));
+    if (!turns?.countRun() || !turns.isDue(performance.now()) || comparison?.isCheaperOnPrimary) return null;
+    return statement.runStats.meanDurationMs <= MAX_USAGE_TURN_MS && this.#mayUsePrimary(role) ? USAGE_TURN : null;
   }
 
   /** Call this when a read has got a connection to the primary for the reason that `takePrimaryTurn` gave. */
   onPrimaryTurn(statement: StatementCacheEntry): void {
     this.#usageTurns.get(statement)?.recordTurn(performance.now());
-  }
-
-  #offerUsageTurn(statement: StatementCacheEntry): boolean {
-    let turns = this.#usageTurns.get(statement);
-    if (turns === undefined)
-      this.#usageTurns.set(statement, (turns = mayUseIndex(statement) ? new UsageTurns(performance.now()) : null));
-    return turns !== null && statement.runStats.meanDurationMs <= MAX_USAGE_TURN_MS && turns.offer(performance.now());
   }
 
   /** True if {@link record} needs a run of this duration. */
