@@ -15,6 +15,7 @@ import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
 import { analyzeFunctionSource } from './function-source.ts';
 import { type OverloadContext, OverloadFilter } from './overloads.ts';
 import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
+import { collectDefinitionNames, type DefinitionNames } from './recent-definitions.ts';
 import { ANY_PATH, type SearchPathId } from './search-path.ts';
 
 /**
@@ -50,6 +51,7 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The router asks for this several times for each statement. */
   #hasSessionDependentPlans: boolean | undefined;
   readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
+  readonly #definitionNames = new WeakMap<ParsedQuery, DefinitionNames | null>();
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
   readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
@@ -166,8 +168,30 @@ export class CatalogSnapshot implements CatalogLookup {
   getReach(names: ReferencedNames): ReadReach {
     const known = this.#reaches.get(names);
     if (known !== undefined) return known;
+    const parts = this.#listNodeIds(names).map(id => this.#graph.getReach(this.#role, id));
+    const reach = {
+      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
+      runsFunctions: parts.some(part => part.runsFunctions),
+      plansWhileRunning: parts.some(part => part.plansWhileRunning),
+      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
+    };
+    this.#reaches.set(names, reach);
+    return reach;
+  }
+
+  /** Returns the names of the definitions that a query can reach, or null if all of them are built in. */
+  getDefinitionNames(query: ParsedQuery): DefinitionNames | null {
+    let names = this.#definitionNames.get(query);
+    if (names !== undefined) return names;
+    const ids = [query.referencedNames, query.namesOfWrites].flatMap(each => this.#listNodeIds(each));
+    names = collectDefinitionNames(this.index, this.#graph.listReachedIds(this.#role, ids));
+    this.#definitionNames.set(query, names);
+    return names;
+  }
+
+  #listNodeIds(names: ReferencedNames): readonly string[] {
     const { relations } = this.#graph.index;
-    const parts = [
+    return [
       ...names.relations.flatMap(({ schema, name }) =>
         schema === null
           ? [NameNode.read + name]
@@ -178,15 +202,7 @@ export class CatalogSnapshot implements CatalogLookup {
       ),
       ...names.functions.map(name => NameNode.function + name),
       ...names.operators.map(name => NameNode.operator + name),
-    ].map(id => this.#graph.getReach(this.#role, id));
-    const reach = {
-      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
-      runsFunctions: parts.some(part => part.runsFunctions),
-      plansWhileRunning: parts.some(part => part.plansWhileRunning),
-      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
-    };
-    this.#reaches.set(names, reach);
-    return reach;
+    ];
   }
 
   getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null {
