@@ -237,14 +237,9 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected.\n\nAfter a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
-    why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
-    silent: {
-      harms:
-        "A client that selects its tenant's schema or time zone in the connection string, and calls code that resets it. The rest of the transaction uses the default.",
-      remedy: '`proxy.poolMode: session`, except for `application_name`',
-    },
+    what: '`RESET` of `application_name`, or after a change of defaults',
+    how: 'After `set_config` with NULL or a RESET in code, the rest of the transaction sees an empty `application_name`. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.',
+    why: 'Connections log in without `application_name`, because each process of an application would otherwise need a pool of its own.',
     allows: null,
   },
   {

@@ -121,8 +121,7 @@ export const mayCacheClientSpecificPlans = (
 const isStatefulDoBlock = ({ sideEffects, statements }: ParsedQuery): boolean =>
   sideEffects !== 'nothing' && statements.some(isDoBlock);
 
-/** True if the statement is a DO block. */
-export const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
+const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
 
 /** Returns the settings that the functions which the request can reach may set, also for a transaction or a call. */
 export const listSettingsSetByCode = (

@@ -35,7 +35,6 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
 
 /** The router cannot tell which temporary schema is the session's own, so such a function may do anything. */
 const TEMPORARY_FUNCTION_EFFECTS: TransitiveEffects = { primaryReason: 'a temporary function', sideEffects: 'unknown' };
-const NO_SETTINGS: ReadonlySet<string> = new Set();
 
 /**
  * One database's catalog at one point in time, for the sessions of one role. Creating a snapshot costs nothing: answers
@@ -99,11 +98,6 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The names of the custom settings that any function of the database sets, including temporary functions. */
   get customSettingNames(): ReadonlySet<string> {
     return this.#getSummary().customSettingNames;
-  }
-
-  /** The settings that code may reset to their login values. `all` stands for any setting. */
-  get resetSettingNames(): ReadonlySet<string> {
-    return this.#has(EffectFlag.resetsSettings) ? this.#getSummary().resetSettingNames : NO_SETTINGS;
   }
 
   /** True if a function, policy or view reads a setting. */
