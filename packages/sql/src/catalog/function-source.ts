@@ -17,6 +17,7 @@ import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
+import { findCommandVariables } from './command-variables.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';
@@ -196,6 +197,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   readonly #budget: WorkBudget;
   /** True if a string literal has the word SET, RESET or set_config. Null until an EXECUTE needs to know. */
   #hasSettingWordInString: boolean | null = null;
+  #commandVariables: ReadonlySet<string> | null = null;
   /** The name of the first parameter, if the body cannot change its value. */
   firstParameter: string | null = null;
   isSettingHelper = false;
@@ -553,7 +555,9 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
       this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
-      return this.#recordSideEffect(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
+      // A command from an argument or a table may set a custom setting, and no query lists those.
+      const isOwnCommand = text?.kind === 'string' ? tokens[0]?.kind === 'word' : this.#holdsOwnCommand(text?.text);
+      return this.#recordSideEffect(this.#hasSettingWordInString || !isOwnCommand ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;
@@ -565,6 +569,10 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     for (const name of innerAnalyzer.customSettingNames) this.customSettingNames.add(name);
     for (const name of innerAnalyzer.settingNames) this.settingNames.add(name);
     for (const name of innerAnalyzer.resetSettingNames) this.resetSettingNames.add(name);
+  }
+
+  #holdsOwnCommand(variable = ''): boolean {
+    return (this.#commandVariables ??= findCommandVariables(this.#tokens)).has(variable);
   }
 
   /**
