@@ -98,11 +98,14 @@ export class DefinitionCheck {
         : planRecentDefinitionsQuery(names);
     const rows: Rows = [];
     let sqlstate: string | null = null;
-    const onError: ResponseHandler['onError'] = ({ code }) => void (sqlstate = code);
+    const onError: ResponseHandler['onError'] = ({ code }) => {
+      sqlstate = code;
+      // New code may have deallocated the statement.
+      connection.statementCache.forgetInternalStatements();
+    };
     const handler: ResponseHandler = { isInternal: true, isBackground: true, rows, onError };
     const onDone = (ok: boolean): void => {
-      if (!ok && sqlstate === null) return onVerdict('unanswered');
-      if (connection.isLost) return onVerdict('unanswered');
+      if (connection.isLost || (!ok && sqlstate === null)) return onVerdict('unanswered');
       // A role that may not read the catalog would otherwise cause a poll with each transaction.
       if (sqlstate === INSUFFICIENT_PRIVILEGE) return onVerdict('same');
       const xids = rows.map(([xid]) => Number(xid)).filter(xid => !isCovered(coverage, xid));

@@ -208,7 +208,8 @@ export class SessionAuditor {
       effects = unknown.analyze(classifier, catalog)
     )
       await catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll');
-    const { sideEffects, settingNames } = effects ?? { sideEffects: 'unknown', settingNames: [] };
+    // Without any catalog, the audit has to do.
+    const { sideEffects, settingNames } = effects ?? { sideEffects: 'state', settingNames: [] };
     if (sideEffects !== 'nothing' || settingNames.length > 0) {
       const canMove = state.status === 'I' && maxSideEffectLevel(sideEffects, 'state') === 'state';
       for (const name of settingNames) state.checkSettingName(name);

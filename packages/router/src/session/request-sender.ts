@@ -122,7 +122,7 @@ export class RequestSender {
         bindSettingNames(request.effects, request),
         queryInBackground.bind(null, connection),
       );
-    if (endsWithoutTransaction(plan, step.statusBefore) && this.#components.queue.size <= 1)
+    if (newRead === null && endsWithoutTransaction(plan, step.statusBefore) && this.#components.queue.size <= 1)
       getDefinitionCheck(connection).prefetch(state.settings.defaultIsolation === 'serializable');
     connection.flushSoon();
     return 'dispatched';

@@ -66,7 +66,8 @@ const LISTS = ['relations', 'commonRelations', 'commonOids', 'functions'] as con
 /** `OFFSET 0` forces a lookup in the index for each name. */
 function buildLookup(list: (typeof LISTS)[number], parameter: number, hasWrites: boolean): string {
   // The subquery hides the array's length, so that the server keeps one plan.
-  const names = `pg_catalog.unnest((SELECT $${parameter}::pg_catalog.${list === 'commonOids' ? 'oid' : 'name'}[])) n`;
+  const text = `pg_catalog.convert_from(pg_catalog.decode($${parameter}, 'hex'), 'UTF8')`;
+  const names = `pg_catalog.unnest((SELECT ${text}::pg_catalog.${list === 'commonOids' ? 'oid' : 'name'}[])) n`;
   if (list === 'functions')
     return `SELECT p.x FROM ${names}, LATERAL (SELECT xmin x FROM pg_catalog.pg_proc WHERE proname ${EQUALS} n OFFSET 0) p`;
   const isNamed = {
@@ -80,8 +81,11 @@ function buildLookup(list: (typeof LISTS)[number], parameter: number, hasWrites:
       AND deptype OPERATOR(pg_catalog.<>) 'n' AND classid::pg_catalog.int8 ${EQUALS} ANY ('{${CLASSES_OF_READS}${hasWrites ? `,${CLASSES_OF_WRITES}` : ''}}'::pg_catalog.int8[]) OFFSET 0) d`;
 }
 
-const formatArray = (values: readonly string[]): string =>
-  `{${[...new Set(values)].map(value => `"${value.replaceAll(/["\\]/g, '\\$&')}"`)}}`;
+/** The result is hexadecimal, because the backend may have any client encoding. */
+function formatArray(values: readonly string[]): string {
+  const elements = [...new Set(values)].map(value => `"${value.replaceAll(/["\\]/g, '\\$&')}"`);
+  return new TextEncoder().encode(`{${elements}}`).toHex();
+}
 
 /** Plans the query for the IDs of the transactions, from `$1` on, that have written one of these definitions. */
 export function planRecentDefinitionsQuery(all: readonly DefinitionNames[]): RecentDefinitionsQuery {
