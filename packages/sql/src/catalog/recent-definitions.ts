@@ -4,6 +4,7 @@
 // A policy, a view's rule, a trigger, a default and a constraint each have a row in pg_depend that ties them to their
 // relation, and every change writes that row anew (deleteDependencyRecordsFor in pg_depend.c).
 
+import { toUtf8 } from '../syntax/utf8.ts';
 import { FIRST_NORMAL_OID } from './catalog-fingerprint.ts';
 import type { CatalogIndex, NamedObject } from './catalog-index.ts';
 
@@ -84,7 +85,7 @@ function buildLookup(list: (typeof LISTS)[number], parameter: number, hasWrites:
 /** The result is hexadecimal, because the backend may have any client encoding. */
 function formatArray(values: readonly string[]): string {
   const elements = [...new Set(values)].map(value => `"${value.replaceAll(/["\\]/g, '\\$&')}"`);
-  return new TextEncoder().encode(`{${elements}}`).toHex();
+  return toUtf8(`{${elements}}`).toHex();
 }
 
 /** Plans the query for the IDs of the transactions, from `$1` on, that have written one of these definitions. */
