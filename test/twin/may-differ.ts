@@ -240,6 +240,10 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`RESET` of `application_name`, or after a change of defaults',
     how: 'After `set_config` with NULL or a RESET in code, the rest of the transaction sees an empty `application_name`. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.',
     why: 'Connections log in without `application_name`, because each process of an application would otherwise need a pool of its own.',
+    silent: {
+      harms: 'A trigger that records `application_name` after code has reset it.',
+      remedy: 'Set the name instead of resetting it',
+    },
     allows: null,
   },
   {

@@ -7,6 +7,7 @@ import {
   type CatalogCoverage,
   type DefinitionNames,
   isCovered,
+  type LatestCatalogLookup,
   planRecentDefinitionsQuery,
   type RecentDefinitionsQuery,
   type StatementCacheEntry,
@@ -16,8 +17,15 @@ import { type BackendConnection, READ_COMMITTED_SQL } from '../backend/connectio
 import { INSUFFICIENT_PRIVILEGE } from '../backend/errors.ts';
 import { InternalStatement } from '../backend/internal-statement.ts';
 import type { ResponseHandler, Rows } from '../backend/pending-responses.ts';
-import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { type ClientRequest, withoutLargeMessages } from './client-request.ts';
+
+/** The part of `CatalogCache` that a check uses. */
+export interface CheckedCatalog {
+  readonly lookup: LatestCatalogLookup;
+  readonly coverage: CatalogCoverage | null;
+  recordDefinitionsBy(xids: readonly number[]): void;
+  invalidate(): void;
+}
 
 /** `unanswered` means that the connection was lost, or that the server is silent. */
 export type DefinitionVerdict = 'same' | 'changed' | 'unanswered';
@@ -42,7 +50,7 @@ export const getDefinitionCheck = (connection: BackendConnection): DefinitionChe
 export class DefinitionCheck {
   readonly #connection: BackendConnection;
   /** What the next query must cover. `coverage` is that of the copy by which the first request was classified. */
-  #unsent: { catalog: CatalogCache; coverage: CatalogCoverage; readonly names: DefinitionNames[] } | null = null;
+  #unsent: { catalog: CheckedCatalog; coverage: CatalogCoverage; readonly names: DefinitionNames[] } | null = null;
   #prefetched: Promise<DefinitionVerdict> | null = null;
   #requests: ClientRequest[] = [];
   #texts: Set<StatementCacheEntry> | null = null;
@@ -57,7 +65,7 @@ export class DefinitionCheck {
   }
 
   /** Call this whenever messages of a request are sent. A lane repeats its reads, so it needs no record of them. */
-  add(request: ClientRequest, catalog: CatalogCache, isLane: boolean): void {
+  add(request: ClientRequest, catalog: CheckedCatalog, isLane: boolean): void {
     const { coverage, lookup } = catalog;
     if (coverage === null || lookup.snapshot === null) return;
     // Such a request is unknown anyway.

@@ -21,10 +21,9 @@ import {
 import { encodeCloseOfStatement, type QueryTextCache } from '../backend/query-text-cache.ts';
 import { affectsNameResolution } from '../backend/settings-set.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
-import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
 import { checkCommitSettings } from './commit-settings.ts';
-import { getDefinitionCheck } from './definition-check.ts';
+import { type CheckedCatalog, getDefinitionCheck } from './definition-check.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { bindSettingNames, changesNameResolution, isCommit, mayChangeSetting } from './description/statements.ts';
@@ -56,7 +55,7 @@ export interface SendContext {
   readonly textCache: QueryTextCache;
   readonly maxServerStatements: number;
   readonly catalogLookup: LatestCatalogLookup;
-  readonly catalog: CatalogCache;
+  readonly catalog: CheckedCatalog;
   /** True on a lane, where every read can be retried unnoticed. */
   readonly isLane?: boolean;
 }
