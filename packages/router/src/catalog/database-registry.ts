@@ -259,14 +259,6 @@ export class DatabaseRegistry {
   }
 
   /**
-   * Returns false if, according to the catalog of the database `from`, the role may not drop, rename, move or copy the
-   * database `target`.
-   */
-  mayManageDatabase(from: string, role: string, target: string): boolean {
-    return this.#databases.get(from)?.poller.graph?.index.access.mayManageDatabase(role, target) ?? true;
-  }
-
-  /**
    * Records whether the transaction that was just prepared (PREPARE TRANSACTION) changed the schema. Returns true if
    * the other worker threads must record it too: it changed the schema, or it reuses the GID of a transaction that did.
    */

@@ -98,9 +98,9 @@ export const CATALOG_FINGERPRINT_QUERY: string = `WITH of_relations (owner, hash
       UNION ALL SELECT ${version()} FROM pg_amop WHERE oid >= 16384
       UNION ALL SELECT ${version()} FROM pg_event_trigger) global
     UNION ALL SELECT ${ACCESS_PART}, hash FROM (SELECT ${version()} AS hash FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'
-      UNION ALL SELECT ${content('oid, rolname, rolsuper, rolcreatedb')} FROM pg_roles
+      UNION ALL SELECT ${content('oid, rolname, rolsuper')} FROM pg_roles
       UNION ALL SELECT ${content('member, roleid')} FROM pg_auth_members
-      UNION ALL SELECT ${content('datname, datdba, datistemplate')} FROM pg_database) access
+      UNION ALL SELECT ${content('datdba')} FROM pg_database WHERE datname = current_database()) access
     UNION ALL SELECT ${CONSTANTS_PART}, ${version()} FROM pg_enum
     UNION ALL SELECT ${EXTENSIONS_PART}, ${content('oid, extversion')} FROM pg_extension
     UNION ALL SELECT ${SETTING_OBJECTS_PART}, ${version()} FROM pg_ts_config WHERE oid >= 16384

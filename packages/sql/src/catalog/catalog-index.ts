@@ -98,7 +98,7 @@ class ObjectTable<T extends NamedObject> {
 /** The rows of one database's catalog. The index is empty until the first change has been applied. */
 export class CatalogIndex {
   fingerprint: CatalogFingerprint = new Map();
-  access: RoleAccess = new RoleAccess({ schemas: [], roles: [], memberships: [], databases: [] });
+  access: RoleAccess = new RoleAccess({ schemas: [], roles: [], memberships: [] });
   /** See `GlobalRows`. */
   rewrittenWrites: ReadonlySet<string> = new Set();
   readonly relations: ObjectTable<CatalogRelation> = new ObjectTable();

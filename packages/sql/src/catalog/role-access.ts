@@ -1,15 +1,14 @@
-// Determines which schemas and databases the sessions of a role can use. The answers err towards "can": they include
+// Determines which schemas the sessions of a role can use. The answers err towards "can": they include
 // every role that a session could switch to with SET ROLE.
 
 import { toJsonRows } from './queries.ts';
 
-/** The schemas, roles and databases. Roles are identified by OID, and the grantee 0 is PUBLIC. */
+/** The schemas and roles. Roles are identified by OID, and the grantee 0 is PUBLIC. */
 export interface AccessRows {
   /** All schemas except temporary ones, with the roles that own them or hold a privilege on them. */
   readonly schemas: readonly (readonly [id: number, name: string, grantees: readonly number[]])[];
-  readonly roles: readonly (readonly [id: number, name: string, isSuperuser: boolean, mayCreateDatabases: boolean])[];
+  readonly roles: readonly (readonly [id: number, name: string, isSuperuser: boolean])[];
   readonly memberships: readonly (readonly [member: number, role: number])[];
-  readonly databases: readonly (readonly [name: string, owner: number, isTemplate: boolean])[];
 }
 
 /** The OIDs of predefined roles, from pg_authid.dat. */
@@ -21,20 +20,18 @@ const PUBLIC = 0;
 /** Returns the {@link AccessRows} as JSON. */
 export const ACCESS_QUERY: string = `SELECT json_build_object(
   'schemas', ${toJsonRows('oid::int8, nspname, ARRAY(SELECT grantee::int8 FROM aclexplode(nspacl)) || nspowner::int8', "pg_namespace WHERE nspname !~ '^pg_(toast|temp)'")},
-  'roles', ${toJsonRows('oid::int8, rolname, rolsuper, rolcreatedb', 'pg_roles')},
+  'roles', ${toJsonRows('oid::int8, rolname, rolsuper', 'pg_roles')},
   'memberships', ${toJsonRows(
     'member::int8, roleid::int8',
     `(SELECT member, roleid FROM pg_auth_members
       UNION ALL SELECT datdba, ${PG_DATABASE_OWNER} FROM pg_database WHERE datname = current_database()) m`,
-  )},
-  'databases', ${toJsonRows('datname, datdba::int8, datistemplate', 'pg_database')})`;
+  )})`;
 
 /** Stands for a role that can use every schema: a superuser, or a role that is not known yet. */
 export const UNRESTRICTED_ROLE = 0;
 
 /** Answers questions about the privileges of roles, as of one moment. */
 export class RoleAccess {
-  readonly #rows: AccessRows;
   readonly #schemas: ReadonlyMap<number, AccessRows['schemas'][number]>;
   readonly #roles: ReadonlyMap<number, AccessRows['roles'][number]>;
   readonly #roleIdsByName: ReadonlyMap<string, number>;
@@ -43,7 +40,6 @@ export class RoleAccess {
   readonly #granteesByRole = new Map<number, ReadonlySet<number>>();
 
   constructor(rows: AccessRows) {
-    this.#rows = rows;
     this.#schemas = new Map(rows.schemas.map(row => [row[0], row]));
     this.#roles = new Map(rows.roles.map(row => [row[0], row]));
     this.#roleIdsByName = new Map(rows.roles.map(([id, name]) => [name, id]));
@@ -86,21 +82,6 @@ export class RoleAccess {
     if (role === UNRESTRICTED_ROLE || row[1] === 'pg_catalog') return true;
     const grantees = this.#getGrantees(role);
     return row[2].some(grantee => grantees.has(grantee));
-  }
-
-  /**
-   * Returns false if the role certainly lacks the privileges to drop, rename, move or copy the database
-   * (dbcommands.c).
-   */
-  mayManageDatabase(roleName: string, database: string): boolean {
-    const id = this.#roleIdsByName.get(roleName);
-    const row = this.#rows.databases.find(([name]) => name === database);
-    if (id === undefined || row === undefined) return true;
-    const [, owner, isTemplate] = row;
-    return [...this.#getGrantees(id)].some(grantee => {
-      const [, , isSuperuser = false, mayCreateDatabases = false] = this.#roles.get(grantee) ?? [];
-      return grantee === owner || isSuperuser || (isTemplate && mayCreateDatabases);
-    });
   }
 
   #getGrantees(role: number): ReadonlySet<number> {

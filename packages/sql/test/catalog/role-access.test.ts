@@ -1,9 +1,7 @@
 import { beforeAll, describe, expect, it } from 'vitest';
-import { RoleAccess } from '../../src/catalog/role-access.ts';
 import { SqlClassifier, type SqlParser } from '../../src/index.ts';
 import { loadParser } from '../parser.ts';
 import {
-  ACCESS,
   ANY,
   APP,
   call,
@@ -168,17 +166,4 @@ describe('in a database with too many functions to follow dynamic SQL', () => {
     ]);
     expect(sideEffectsOf(catalog, 'app', 'select total()')).toBe('nothing');
   });
-});
-
-it.each([
-  ['guest', 'template1', false],
-  ['app', 'template1', true],
-  ['app', 'guests', false],
-  ['guest', 'guests', true],
-  ['staff', 'guests', true],
-  ['deputy', 'guests', true],
-  ['guest', 'created_a_moment_ago', true],
-  ['created_a_moment_ago', 'guests', true],
-])('%s may drop or copy the database %s: %s', (role, database, expected) => {
-  expect(new RoleAccess(ACCESS).mayManageDatabase(role, database)).toBe(expected);
 });

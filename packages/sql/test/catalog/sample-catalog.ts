@@ -84,19 +84,15 @@ export const ACCESS: AccessRows = {
     [4, 'private', [GUEST]],
   ],
   roles: [
-    [ADMIN, 'admin', true, false],
-    [APP, 'app', false, true],
-    [GUEST, 'guest', false, false],
-    [STAFF, 'staff', false, false],
-    [DEPUTY, 'deputy', false, false],
+    [ADMIN, 'admin', true],
+    [APP, 'app', false],
+    [GUEST, 'guest', false],
+    [STAFF, 'staff', false],
+    [DEPUTY, 'deputy', false],
   ],
   memberships: [
     [STAFF, GUEST],
     [DEPUTY, ADMIN],
-  ],
-  databases: [
-    ['template1', ADMIN, true],
-    ['guests', GUEST, false],
   ],
 };
 
