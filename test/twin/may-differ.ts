@@ -208,7 +208,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Usage statistics, such as `pg_stat_user_tables.idx_scan`',
-    how: 'Each server counts what it has run. An index that looks unused on the primary may serve reads on the replicas: look there, too, before you drop it. A read of `pg_stat_statements` gets a notice that says so, and `understudy activity statements` adds up all members.',
+    how: 'Each server counts what it has run. Frequent short reads take a turn on the primary, so their indexes count as used there; an index of rare or long reads may not. A read of these views or of `pg_stat_statements` gets a notice that says so. `understudy activity indexes` and `activity statements` add up all members.',
     why: 'Replicas cannot add to the statistics of the primary.',
     allows: null,
   },
@@ -530,8 +530,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: '`DROP DATABASE` and `ALTER DATABASE … RENAME` while idle clients are connected to the database',
-    how: 'They succeed, where a server refuses with 55006. The idle clients are not ended, even `WITH (FORCE)`: their next statement gets 3D000, even if another database has the name by then.',
+    what: '`DROP DATABASE` or a rename that bypasses the router',
+    how: 'The server counts backends, not clients, so it may succeed beside idle clients. Their next statement gets 3D000. Through the router, it waits five seconds for the clients of all proxies and then fails with 55006, as on a server; a proxy that does not answer within a second counts only with its backends.',
     why: 'An idle client has no server connection.',
     allows: null,
   },
@@ -555,7 +555,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`CONNECTION LIMIT` of a database',
-    how: "The servers count the router's connections to the database, including one for the router's own queries. A client that cannot get a connection waits for up to `proxy.queueTimeoutMs`, then receives 53300. New clients are let in as long as they can share a connection, even with a limit of 0: to keep them out, use `ALLOW_CONNECTIONS false` or `REVOKE CONNECT`.",
+    how: "The servers count the router's connections to the database, including one for the router's own queries. A client that cannot get a connection waits for up to `proxy.queueTimeoutMs`, then receives 53300. A limit of 0 keeps new clients out. Above 0, they are let in while they can share a connection.",
     why: "The router can read a database's definitions only by connecting to it.",
     allows: null,
   },

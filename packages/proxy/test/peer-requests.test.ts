@@ -11,6 +11,7 @@ test.each<[object, boolean]>([
   [{ kind: 'signal', processId: 1, signal: null, later: 1 }, true],
   [{ kind: 'signal', processId: 1, signal: 'later' }, false],
   [{ kind: 'cancel', secret: '' }, false],
+  [{ kind: 'extension-updated', database: 'app' }, true],
   [stop({ later: 1 }), true],
   [stop({ action: 'later' }), false],
   [stop({ targets: [null] }), false],

@@ -69,6 +69,7 @@ export function servePeer(socket: Socket, clients: PeerClients, onStopping: () =
       case 'definition-changed':
       case 'prepared':
       case 'close-idle':
+      case 'extension-updated':
       case 'show-clients':
         return { clients: await clients.notify(request) };
       default:

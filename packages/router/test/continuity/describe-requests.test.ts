@@ -19,6 +19,7 @@ function describeLast(texts: readonly string[], statusBefore: TransactionStatus,
       isStandalone: false,
       leadingPortal: null,
       withholdsRows: false,
+      indexOnlyScans: null,
       mayRetry: true,
     };
     const entry = createInFlightRequest(
