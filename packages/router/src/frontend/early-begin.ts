@@ -1,5 +1,5 @@
-// Spares a transaction the verification of its reads (replay/verify-reads.ts), by sending its BEGIN to the primary ahead
-// of them. The BEGIN runs on a connection that the session reserves, while the reads still run on replicas.
+// Spares a transaction the verification of its reads (replay/verify-reads.ts), by sending its BEGIN to the primary
+// ahead of them. The BEGIN runs on a connection that the session reserves, while the reads still run on replicas.
 //
 // That costs the primary a little, so it is done only before a read that is new or expensive, that a write usually
 // follows, or that has preceded a use of the time, and for any transaction that has been open for a second.

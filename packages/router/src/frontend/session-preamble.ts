@@ -4,8 +4,8 @@ import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
 import { mayApplyInPreamble, recordRefusal } from '../backend/preamble.ts';
-import { mustVerifyReads } from '../replay/verify-reads.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { mustVerifyReads } from '../state/must-verify-reads.ts';
 import type { SessionComponents } from './session-components.ts';
 import { canOpenInPreamble } from './transaction-opening.ts';
 

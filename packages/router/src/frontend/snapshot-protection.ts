@@ -47,7 +47,7 @@ const isStreamed = (request: ClientRequest): boolean =>
   request.statements.some(({ kind }) => kind === 'copy') ||
   (!request.complete && describeRequest(request).mayFetchFromPortalLater);
 
-/** See session/plan/index-only-scans.ts. A change of the setting does not affect the plans that a backend has cached. */
+/** See session/plan/index-only-scans.ts. A change of the setting does not affect a backend's cached plans. */
 function disableIndexOnlyScans({ request, connection, statusBefore }: InFlightRequest): void {
   if (connection.hasIndexOnlyPlans) {
     connection.recordIndexOnlyPlans(false);

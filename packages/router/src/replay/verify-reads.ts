@@ -7,27 +7,11 @@
 // that may use the time fails with 40001, and the changed read gets its BEGIN ahead from then on.
 
 import type { BackendConnection } from '../backend/connection.ts';
-import { type ClientRequest } from '../requests/client-request.ts';
-import { describeRequest } from '../requests/description/describe-request.ts';
 import { type SendContext } from '../requests/send-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
-import type { SessionState } from '../state/session-state.ts';
 import { replayBatch } from './replay-batch.ts';
 
 const SAVEPOINT = 'understudy_reads';
-
-/** Returns true if {@link verifyReads} must precede the request on this connection. */
-export function mustVerifyReads(state: SessionState, request: ClientRequest, connection: BackendConnection): boolean {
-  const { transaction } = state;
-  if (transaction === null || connection.role !== 'primary' || state.status !== 'T') return false;
-  const isOpen = transaction.connection === connection;
-  if (transaction.leading.countUnverified(isOpen || connection.hasEarlyBegin) === 0) return false;
-  const { isPlainEnd, mayWrite, mayUseTransactionTime, mayChangeSettings, hasRollback } = describeRequest(request);
-  if (isPlainEnd || state.isTransactionOnReplica) return false;
-  if (!request.complete || mayWrite || mayUseTransactionTime || mayChangeSettings || hasRollback) return true;
-  // Once the transaction is open, its reads can no longer run with their earlier settings.
-  return !isOpen && transaction.leading.hasSettingAfterRead;
-}
 
 /**
  * Runs the reads again that have preceded the transaction's BEGIN on the primary, and records whether one has changed.
