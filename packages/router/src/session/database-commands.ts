@@ -136,20 +136,21 @@ async function waitUntilVacant(
  * the role or free a name.
  */
 function buildCheckSql(database: string, { action, target }: DatabaseCommand, isExact: boolean): string {
-  const equals = 'OPERATOR(pg_catalog.=)';
   const name = `${quoteAsciiLiteral(target)}::pg_catalog.name`;
   const isOwner = `pg_catalog.pg_has_role(${isExact ? "d.datdba, 'USAGE'" : "SESSION_USER, d.datdba, 'MEMBER'"})`;
-  const mayCreate = `(r.rolsuper OR r.rolcreatedb) AND NOT EXISTS (SELECT FROM pg_catalog.pg_database WHERE datname ${equals} ${name})`;
+  const mayCreate = `(r.rolsuper OR r.rolcreatedb)
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) ${name})`;
   const conditions = {
     drop: 'NOT d.datistemplate',
     'force-drop': 'NOT d.datistemplate',
     rename: mayCreate,
     copy: mayCreate,
-    move: `EXISTS (SELECT FROM pg_catalog.pg_tablespace t WHERE spcname ${equals} ${name}
-      AND NOT t.oid ${equals} d.dattablespace AND pg_catalog.has_tablespace_privilege(t.oid, 'CREATE'))`,
+    move: `EXISTS (SELECT FROM pg_catalog.pg_tablespace t WHERE spcname OPERATOR(pg_catalog.=) ${name}
+      AND NOT t.oid OPERATOR(pg_catalog.=) d.dattablespace AND pg_catalog.has_tablespace_privilege(t.oid, 'CREATE'))`,
   };
   return `SELECT FROM pg_catalog.pg_database d, pg_catalog.pg_roles r
-    WHERE d.datname ${equals} ${quoteAsciiLiteral(database)}::pg_catalog.name AND r.rolname ${equals} CURRENT_USER
-      AND ${action === 'copy' ? `(d.datistemplate OR ${isOwner})` : `${isOwner} AND NOT d.datname ${equals} pg_catalog.current_database()`}
+    WHERE d.datname OPERATOR(pg_catalog.=) ${quoteAsciiLiteral(database)}::pg_catalog.name
+      AND r.rolname OPERATOR(pg_catalog.=) CURRENT_USER
+      AND ${action === 'copy' ? `(d.datistemplate OR ${isOwner})` : `${isOwner} AND NOT d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`}
       AND ${isExact ? conditions[action] : 'true'}`;
 }

@@ -1,3 +1,4 @@
+import { shareNextRun } from '@understudy/os';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { QuorumReader } from '../../src/proxy-process/topology/quorum-reader.ts';
 import { inputsOf } from '../status/scenario.ts';
@@ -11,7 +12,10 @@ test.each([
   const { state } = inputsOf();
   // This state ends the quorum read before any member is asked.
   const stored = { revision: 1, state: { ...state, standby: {} as never } };
-  const store = { read: () => new Promise<typeof stored>(resolve => setTimeout(resolve, delayMs, stored)) };
+  // The workers share the store's reads, as in coordinator.ts.
+  const store = {
+    read: shareNextRun(() => new Promise<typeof stored>(resolve => setTimeout(resolve, delayMs, stored))),
+  };
   const reader = new QuorumReader(store, () => expect.unreachable());
   onTestFinished(() => reader.end());
   const read = () => reader.read(state, () => undefined);
