@@ -6,14 +6,34 @@ import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
 const WORDS_BEFORE_TARGETS: ReadonlySet<string> = new Set(['into', 'strict', 'for', 'foreach']);
 const WORDS_BEFORE_STATEMENT: ReadonlySet<string> = new Set(['declare', 'begin', 'then', 'else', 'loop', ';']);
 
+/** The result of these functions starts like their first argument. */
+const STRING_BUILDERS: ReadonlySet<string> = new Set(['format', 'concat']);
+/** The tokenizer leaves the escapes of an E'' string in its text. */
+const LEADING_PADDING = /^(?:[\s(]|\\[nrt])+/;
+
+/** Returns the token that gives the expression at `at` the start of its value. */
+export function findLeadingOperand(tokens: readonly SqlToken[], at: number): SqlToken | undefined {
+  const word = (offset: number): string =>
+    tokens[at + offset]?.kind === 'string' ? '' : (tokens[at + offset]?.text ?? '');
+  for (;;)
+    if (word(0) === '(') at += 1;
+    else if (word(0) === 'pg_catalog' && word(1) === '.') at += 2;
+    else if (STRING_BUILDERS.has(word(0)) && word(1) === '(') at += 2;
+    else return tokens[at];
+}
+
+/** Returns true if the token is a string literal that has the first word of a command. */
+export const startsCommand = (token: SqlToken | undefined, tokenize: (sql: string) => readonly SqlToken[]): boolean =>
+  token?.kind === 'string' && tokenize(token.text.replace(LEADING_PADDING, ''))[0]?.kind === 'word';
+
 /** Returns the local variables whose every value starts with a word from a string literal. */
 export function findCommandVariables(tokens: readonly SqlToken[]): ReadonlySet<string> {
   const word = (at: number): string => (tokens[at]?.kind === 'string' ? '' : (tokens[at]?.text ?? ''));
   const [declared, foreign] = [new Set<string>(), new Set<string>()];
   const assign = (name: string, at: number): void => {
-    while (word(at) === '(' || word(at) === 'format') at++;
-    const isLiteral = tokens[at]?.kind === 'string' && tokenizeSql(tokens[at]!.text)[0]?.kind === 'word';
-    if (!isLiteral && word(at) !== name) foreign.add(name);
+    const first = findLeadingOperand(tokens, at);
+    const isOwn = first?.kind === 'string' ? startsCommand(first, tokenizeSql) : first?.text === name;
+    if (!isOwn) foreign.add(name);
   };
   let isDeclaring = false;
   /** The variable of a declaration whose initial value may still follow. */

@@ -17,7 +17,7 @@ import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
-import { findCommandVariables } from './command-variables.ts';
+import { findCommandVariables, findLeadingOperand, startsCommand } from './command-variables.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';
@@ -556,7 +556,11 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
       // A command from an argument or a table may set a custom setting, and no query lists those.
-      const isOwnCommand = text?.kind === 'string' ? tokens[0]?.kind === 'word' : this.#holdsOwnCommand(text?.text);
+      const first = findLeadingOperand(this.#tokens, at + 1);
+      const isOwnCommand =
+        first?.kind === 'string'
+          ? startsCommand(first, sql => this.#tokenize(sql))
+          : this.#holdsOwnCommand(first?.text);
       return this.#recordSideEffect(this.#hasSettingWordInString || !isOwnCommand ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
