@@ -237,12 +237,13 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: '`RESET` of `application_name`, or after a change of defaults',
-    how: 'After `set_config` with NULL or a RESET in code, the rest of the transaction sees an empty `application_name`. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.',
-    why: 'Connections log in without `application_name`, because each process of an application would otherwise need a pool of its own.',
+    what: '`RESET` that the router cannot see',
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected.\n\nAfter a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
     silent: {
-      harms: 'A trigger that records `application_name` after code has reset it.',
-      remedy: 'Set the name instead of resetting it',
+      harms:
+        "A client that selects its tenant's schema or time zone in the connection string, and calls code that resets it. The rest of the transaction uses the default.",
+      remedy: '`proxy.poolMode: session`, except for `application_name`',
     },
     allows: null,
   },
@@ -425,21 +426,22 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
-    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary.\n\nA setting, role, lock or temporary table that changed code leaves [stays with its client](internals/router.md#the-definition-check). If that state is on a replica and cannot move, the session ends with 40001. The router misses a change that a statement reaches only through a DO block, `EXECUTE`, a type, an index, a new partition, more than 64 relations, or a `SET LOCAL` search path when more than 16 schemas have the name. Other clients can then meet the state until the router has detected the change, and closes the connections that it has used since.\n\nA change through a [peer](reference/configuration.md#proxypeers) is detected before its client gets the response, unless that peer cannot reach this proxy or the client pipelines further statements; only statements that run during its commit can miss it. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
-    why: 'The router reads the whole catalogue periodically, and checks only the definitions that a statement reaches by name.',
+    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary.\n\nCode that now changes a setting or the role, or takes a session lock, leaves that on a shared connection, where other clients meet it. When the router detects such code, it closes the connections that it has used since the check before, each as soon as no client holds it.\n\nIf it cannot open another for their clients, as after a new password, it runs `DISCARD ALL` instead, which leaves the names of custom settings, loaded libraries and the state of extensions. One that had a single user in that time stays with that client until it pauses for two seconds, for ten at most. The client then loses that state and its sequence values, and a client whose own settings were read from such a connection keeps what it found there. Code that is gone again before the next check, or that a role reaches only through a new privilege, closes nothing.\n\nA change through a [peer](reference/configuration.md#proxypeers) is detected before its client gets the response, unless that peer cannot reach this proxy or the client pipelines further statements; only statements that run during its commit can miss it. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
+    why: 'The router checks the catalogue periodically, not for every statement.',
     silent: {
-      harms: 'A deployment that makes code lock or set something while clients are reaching it in one of those ways.',
+      harms:
+        'A deployment that makes a function or view write, lock or set something while clients are reading through it.',
       remedy: "`understudy.route = 'primary'`, with `proxy.poolMode: session` and `understudy.continuity = 'commits'`",
     },
     allows: null,
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "If a function executes a constant command with a caller's text appended, as in `EXECUTE 'SELECT ' || argument`, the router does not notice a `set_config` in that text. The setting stays on the shared connection.\n\nIf `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection.\n\nIf `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     silent: {
       harms:
-        'A helper that evaluates its argument as an expression and so sets a tenant, or a policy that tests `current_setting(…, true) IS NULL`.',
+        'A helper that runs its argument as SQL and so sets a tenant, or a policy that tests `current_setting(…, true) IS NULL`.',
       remedy:
         "`proxy.poolMode: session` with `understudy.route = 'primary'`. For NULL and '', give the name the default '' with `ALTER DATABASE … SET`",
     },

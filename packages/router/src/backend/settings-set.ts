@@ -54,10 +54,12 @@ export class SettingValueMap {
    * Like `signature`, but covers only the search path and the role, because the path can refer to the role's schema.
    */
   readonly searchPathKey: string;
+  readonly hasRoleOrCustomSetting: boolean;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
+    this.hasRoleOrCustomSetting = [...values.keys()].some(name => name === 'role' || name.includes('.'));
 
     this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),

@@ -23,7 +23,6 @@ import { affectsNameResolution } from '../backend/settings-set.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
 import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
 import { checkCommitSettings } from './commit-settings.ts';
-import { type CheckedCatalog, getDefinitionCheck } from './definition-check.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { bindSettingNames, changesNameResolution, isCommit, mayChangeSetting } from './description/statements.ts';
@@ -55,7 +54,6 @@ export interface SendContext {
   readonly textCache: QueryTextCache;
   readonly maxServerStatements: number;
   readonly catalogLookup: LatestCatalogLookup;
-  readonly catalog: CheckedCatalog;
   /** True on a lane, where every read can be retried unnoticed. */
   readonly isLane?: boolean;
 }
@@ -120,7 +118,8 @@ export const mayCacheClientSpecificPlans = (
 const isStatefulDoBlock = ({ sideEffects, statements }: ParsedQuery): boolean =>
   sideEffects !== 'nothing' && statements.some(isDoBlock);
 
-const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
+/** True if the statement is a DO block. */
+export const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
 
 /** Returns the settings that the functions which the request can reach may set, also for a transaction or a call. */
 export const listSettingsSetByCode = (
@@ -131,13 +130,12 @@ export const listSettingsSetByCode = (
     .flatMap(each => [each.referencedNames, each.namesOfWrites])
     .flatMap(names => snapshot?.getReach(names).settingNames ?? []);
 
-/** Records the request for the definition check, and its SQL that may change how the backend parses and plans. */
+/** Records any SQL in the request that may change how the backend parses and plans later statements. */
 export function recordEffectsOnConnection(
   request: ClientRequest,
   connection: BackendConnection,
-  { catalogLookup, catalog, isLane }: SendContext,
+  { catalogLookup }: SendContext,
 ): void {
-  getDefinitionCheck(connection).add(request, catalog, isLane === true);
   const { effects, statements } = request;
   const description = describeRequest(request);
   if (description.isOnlyQueriesOrDml && !description.mayChangeSettings) return;

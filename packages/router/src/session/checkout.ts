@@ -23,7 +23,11 @@ import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
-import { mayLeadToReset, needsOwnLogin } from '../state/resets.ts';
+import {
+  hasSharedStartupSetting,
+  mayLackPrivilegeToRestoreSettings,
+  mayResetStartupSettingsIndirectly,
+} from '../state/resets.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
@@ -226,7 +230,9 @@ export class SessionCheckout {
 
   /**
    * Switches the session to connections that log in with the client's startup settings, so that RESET returns to those
-   * settings (see resets.ts).
+   * settings. On a shared connection, RESET returns to the server's defaults, and the router must restore the startup
+   * settings (see resets.ts). The switch happens only if the request may run a RESET after which the router could not
+   * restore them, or if the session keeps its connection anyway.
    */
   switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { backends, state } = this.#components;
@@ -234,7 +240,7 @@ export class SessionCheckout {
   }
 
   #needsLoginSettings(request: ClientRequest): boolean {
-    const { context, backends, state } = this.#components;
+    const { context, catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     const isSessionMode = context.options.poolMode === 'session';
     const { onlyReads, callsStatefulCode } = getLastDescription(request);
@@ -246,7 +252,15 @@ export class SessionCheckout {
       backends.user.connectionSharing !== 'shared'
     )
       return false;
-    const defaultEncoding = backends.user.defaults.getValue('client_encoding', context.positions.configuredSettings);
-    return needsOwnLogin(startupSettings, defaultEncoding) && (isSessionMode || mayLeadToReset(request, state.status));
+    return (
+      (isSessionMode && hasSharedStartupSetting(startupSettings)) ||
+      mayLackPrivilegeToRestoreSettings(request, state.settings) ||
+      mayResetStartupSettingsIndirectly(
+        request,
+        state.status,
+        catalog.lookup.snapshot?.resetSettingNames,
+        startupSettings,
+      )
+    );
   }
 }

@@ -1,9 +1,8 @@
 // Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search
 // path, but a shared connection logged in without them and would return to the server's defaults.
 //
-// No analysis finds every RESET, so a client with such settings gets connections that log in with them, for all but
-// its plain reads. For the few settings that get no connections of their own, the router sets the startup values again
-// right after a RESET.
+// The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET,
+// which the router cannot intercept, the client instead gets connections that log in with its startup settings.
 
 import type { SessionEffect, Statement } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -12,6 +11,8 @@ import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { isCommit, isRollbackOrRollbackTo, readsSequenceState } from '../requests/description/statements.ts';
 import type { InternalCommands } from '../requests/request-progress.ts';
+import { isDoBlock } from '../requests/send-request.ts';
+import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
 export type StartupSettingResets = ReadonlyMap<string, 'session' | 'transaction'>;
@@ -106,29 +107,71 @@ function mayDependOnSettings(statement: Statement): boolean {
 }
 
 /**
- * Returns true if a setting may be reset during the request, or later when the session can no longer change its
- * connection. That is every request, except an autocommit read without any effect on the session.
+ * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
+ * Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the
+ * database; the entry `all` stands for every setting.
+ *
+ * A shared connection does not show whether the role or a custom setting was reset, or set to `none` or ''. With such
+ * a startup setting, every request counts, except an autocommit read without any effect on the session.
  */
-export function mayLeadToReset(request: ClientRequest, status: TransactionStatus): boolean {
-  const { statusAfter, callsStatefulCode, mayWrite } = describeRequest(request);
-  const { effects, complete } = request;
-  if (status !== 'I' || statusAfter.I !== 'I' || callsStatefulCode || !complete) return true;
+export function mayResetStartupSettingsIndirectly(
+  request: ClientRequest,
+  status: TransactionStatus,
+  namesResetByFunctions: ReadonlySet<string> | undefined,
+  { values, hasRoleOrCustomSetting }: SettingValueMap,
+): boolean {
+  const { statusAfter, callsStatefulCode, mayWrite, sideEffects } = describeRequest(request);
+  const isPlain = status === 'I' && statusAfter.I === 'I' && !callsStatefulCode;
   // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
-  return effects.length === 0 ? mayWrite : !effects.every(readsSequenceState);
+  const { effects, complete } = request;
+  const mustSwitchNow = !isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState));
+  if (hasRoleOrCustomSetting && mustSwitchNow) return true;
+  if (isPlain) return false;
+  const resetsAny =
+    namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(mayHideReset));
+  if (!resetsAny && !namesResetByFunctions?.size) return false;
+  for (const name of values.keys())
+    if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
+  return false;
 }
+
+/** A text that the grammar rejects is left out, because the server nearly always rejects it too. */
+const mayHideReset = (statement: Statement): boolean =>
+  isDoBlock(statement) ||
+  (statement.kind === 'unknown' && statement.type !== 'unparsable' && !statement.resets?.isComplete);
 
 const hasResets = (statement: Statement): boolean =>
   statement.kind === 'unknown' && Boolean(statement.resets?.commands.length);
 
-/**
- * Returns true if the client needs connections that log in with these startup settings. `application_name` typically
- * differs for each process, which would then get its own pool. Most drivers ask for the encoding that is the default.
- */
-export function needsOwnLogin({ values }: SettingValueMap, defaultEncoding: string | null): boolean {
-  for (const name of values.keys())
-    if (name === 'client_encoding' ? (defaultEncoding ?? 'UTF8') !== 'UTF8' : name !== 'application_name') return true;
-  return false;
+/** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
+export function mayLackPrivilegeToRestoreSettings(
+  { effects }: ClientRequest,
+  { startupSettings, current }: Readonly<SessionSettings>,
+): boolean {
+  if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
+  return [...findStartupSettingResets(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
+
+/** Common settings that are assumed to need no special privilege to be set again. */
+const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
+  'application_name',
+  'client_encoding',
+  'datestyle',
+  'extra_float_digits',
+  'role',
+  'search_path',
+  'timezone',
+]);
+
+/**
+ * Settings that typically differ for each application process. The router does not open separate connections to protect
+ * these settings from a RESET, because every process would then get its own pool.
+ */
+const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
+
+/** Returns true if a startup setting is not one of `PER_PROCESS_SETTINGS`. */
+export const hasSharedStartupSetting = ({ values }: SettingValueMap): boolean =>
+  [...values.keys()].some(name => !PER_PROCESS_SETTINGS.has(name));
 
 /**
  * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's

@@ -178,15 +178,6 @@ export class CatalogGraph {
     return [reach, visited.size] as const;
   }
 
-  /** Returns the IDs of the nodes and of what they lead to, the nearest first. Dynamic SQL leads nowhere. */
-  listReachedIds(role: number, ids: readonly string[]): readonly string[] {
-    const visited = new Set(ids.map(id => toKey(role, id)));
-    for (const key of visited)
-      if (!WILDCARDS.has(fromKey(key)[1]))
-        for (const to of this.#describe(...fromKey(key)).dependencies) visited.add(to);
-    return [...visited].map(key => toFunctionId(fromKey(key)[1]));
-  }
-
   getSummary(role: number): CodeSummary {
     const summary = this.#summaries.get(role) ?? summarizeCode(this.index, role, id => this.#getOwnFlags(role, id));
     this.#summaries.set(role, summary);

@@ -15,7 +15,6 @@ import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
 import { analyzeFunctionSource } from './function-source.ts';
 import { type OverloadContext, OverloadFilter } from './overloads.ts';
 import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
-import { collectDefinitionNames, type DefinitionNames } from './recent-definitions.ts';
 import { ANY_PATH, type SearchPathId } from './search-path.ts';
 
 /**
@@ -35,6 +34,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
 
 /** The router cannot tell which temporary schema is the session's own, so such a function may do anything. */
 const TEMPORARY_FUNCTION_EFFECTS: TransitiveEffects = { primaryReason: 'a temporary function', sideEffects: 'unknown' };
+const NO_SETTINGS: ReadonlySet<string> = new Set();
 
 /**
  * One database's catalog at one point in time, for the sessions of one role. Creating a snapshot costs nothing: answers
@@ -50,7 +50,6 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The router asks for this several times for each statement. */
   #hasSessionDependentPlans: boolean | undefined;
   readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
-  readonly #definitionNames = new WeakMap<ParsedQuery, DefinitionNames | null>();
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
   readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
@@ -98,6 +97,11 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The names of the custom settings that any function of the database sets, including temporary functions. */
   get customSettingNames(): ReadonlySet<string> {
     return this.#getSummary().customSettingNames;
+  }
+
+  /** The settings that code may reset to their login values. `all` stands for any setting. */
+  get resetSettingNames(): ReadonlySet<string> {
+    return this.#has(EffectFlag.resetsSettings) ? this.#getSummary().resetSettingNames : NO_SETTINGS;
   }
 
   /** True if a function, policy or view reads a setting. */
@@ -162,31 +166,8 @@ export class CatalogSnapshot implements CatalogLookup {
   getReach(names: ReferencedNames): ReadReach {
     const known = this.#reaches.get(names);
     if (known !== undefined) return known;
-    const parts = this.#listNodeIds(names).map(id => this.#graph.getReach(this.#role, id));
-    const reach = {
-      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
-      runsFunctions: parts.some(part => part.runsFunctions),
-      plansWhileRunning: parts.some(part => part.plansWhileRunning),
-      usesTime: parts.some(part => part.usesTime),
-      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
-    };
-    this.#reaches.set(names, reach);
-    return reach;
-  }
-
-  /** Returns the names of the definitions that a query can reach, or null if all of them are built in. */
-  getDefinitionNames(query: ParsedQuery): DefinitionNames | null {
-    let names = this.#definitionNames.get(query);
-    if (names !== undefined) return names;
-    const ids = [query.referencedNames, query.namesOfWrites].flatMap(each => this.#listNodeIds(each));
-    names = collectDefinitionNames(this.index, this.#graph.listReachedIds(this.#role, ids));
-    this.#definitionNames.set(query, names);
-    return names;
-  }
-
-  #listNodeIds(names: ReferencedNames): readonly string[] {
     const { relations } = this.#graph.index;
-    return [
+    const parts = [
       ...names.relations.flatMap(({ schema, name }) =>
         schema === null
           ? [NameNode.read + name]
@@ -197,7 +178,16 @@ export class CatalogSnapshot implements CatalogLookup {
       ),
       ...names.functions.map(name => NameNode.function + name),
       ...names.operators.map(name => NameNode.operator + name),
-    ];
+    ].map(id => this.#graph.getReach(this.#role, id));
+    const reach = {
+      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
+      runsFunctions: parts.some(part => part.runsFunctions),
+      plansWhileRunning: parts.some(part => part.plansWhileRunning),
+      usesTime: parts.some(part => part.usesTime),
+      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
+    };
+    this.#reaches.set(names, reach);
+    return reach;
   }
 
   getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null {

@@ -17,7 +17,6 @@ import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
-import { findCommandVariables, findLeadingOperand, startsCommand } from './command-variables.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';
@@ -197,7 +196,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   readonly #budget: WorkBudget;
   /** True if a string literal has the word SET, RESET or set_config. Null until an EXECUTE needs to know. */
   #hasSettingWordInString: boolean | null = null;
-  #commandVariables: ReadonlySet<string> | null = null;
   /** The name of the first parameter, if the body cannot change its value. */
   firstParameter: string | null = null;
   isSettingHelper = false;
@@ -555,13 +553,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
       this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
-      // A command from an argument or a table may set a custom setting, and no query lists those.
-      const first = findLeadingOperand(this.#tokens, at + 1);
-      const isOwnCommand =
-        first?.kind === 'string'
-          ? startsCommand(first, sql => this.#tokenize(sql))
-          : this.#holdsOwnCommand(first?.text);
-      return this.#recordSideEffect(this.#hasSettingWordInString || !isOwnCommand ? 'unknown' : 'state', 'EXECUTE');
+      return this.#recordSideEffect(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;
@@ -573,10 +565,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     for (const name of innerAnalyzer.customSettingNames) this.customSettingNames.add(name);
     for (const name of innerAnalyzer.settingNames) this.settingNames.add(name);
     for (const name of innerAnalyzer.resetSettingNames) this.resetSettingNames.add(name);
-  }
-
-  #holdsOwnCommand(variable = ''): boolean {
-    return (this.#commandVariables ??= findCommandVariables(this.#tokens)).has(variable);
   }
 
   /**

@@ -19,7 +19,7 @@ test.each([
 
 test.each([
   ['two levels of EXECUTE', nest(2), 'nothing'],
-  ['thousands of EXECUTEs of a variable', `declare q text := 'table t'; begin ${'execute q;'.repeat(5000)}`, 'state'],
+  ['thousands of EXECUTEs of a variable', 'execute q;'.repeat(5000), 'state'],
   ['thousands of EXECUTEs of a query', "execute 'select a,b,c from t';".repeat(5000), 'nothing'],
   ['the shortest words', 'a '.repeat(5000), 'nothing'],
   ['one letter', 'a', 'nothing'],

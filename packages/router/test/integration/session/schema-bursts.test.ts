@@ -80,9 +80,7 @@ test.each([
   const log = await runAndReadLog(client, statements);
   const total = count(log, / LOG: +(statement|execute)/g);
   expect(total).toBeGreaterThanOrEqual(100);
-  const checkCount = count(log, /\) definitions\b/g);
-  expect(checkCount).toBeLessThanOrEqual(statements.length);
-  expect(total - checkCount - statements.length).toBeLessThan(limit);
+  expect(total - statements.length).toBeLessThan(limit);
   expect(count(log, AUDIT)).toBeLessThan(30);
   expect(count(log, /track_counts/g)).toBeLessThan(30);
   await untilOnReplica(client);
