@@ -61,6 +61,8 @@ interface LeadingReads {
 export class EarlyBegin {
   readonly #components: Components;
   #reads: LeadingReads | null = null;
+  /** True if the last transaction that began with a read has also written. This stands in for a new read's score. */
+  #hasLastWritten = false;
 
   constructor(components: Components) {
     this.#components = components;
@@ -100,10 +102,11 @@ export class EarlyBegin {
     reads.statements = append(reads.statements, statement);
     const { context, backends } = this.#components;
     const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
-    const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE;
+    const isNew = statement.leadingRunCount <= NEW_READ_RUNS;
+    const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE || (isNew && this.#hasLastWritten);
     statement.leadsToWriteScore = Math.max(0, statement.leadsToWriteScore - 1);
     const isNeeded = (precedesTime || precedesWrite) && context.positions.view.outage.primaryAnswers;
-    const isUseful = statement.leadingRunCount <= NEW_READ_RUNS || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
+    const isUseful = isNew || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
     reads.isNeeded ||= isNeeded;
     if (backends.reserved !== null || (!isNeeded && (reads.hasTried || !isUseful))) return null;
     const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
@@ -153,6 +156,7 @@ export class EarlyBegin {
     const { backends } = this.#components;
     if (backends.primary?.hasEarlyBegin) backends.release(backends.primary);
     if (backends.reserved !== null) backends.release(backends.reserved);
+    this.#hasLastWritten = this.#reads.hasWritten;
     this.#reads = null;
   }
 

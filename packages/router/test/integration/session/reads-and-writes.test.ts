@@ -89,6 +89,18 @@ describe('G10: a transaction whose BEGIN has not preceded its reads', () => {
     }
   });
 
+  test('does not occur in a job with a new text for each read, even if the pool is busy', async () => {
+    const busy = await startExtraProxy(fixture, { poolSize: 2 });
+    const [c, other] = [await open(busy), await open(busy)];
+    await run(other, 'BEGIN', 'INSERT INTO plain DEFAULT VALUES');
+    for (const write of ['plain', 'by_default', 'by_default']) {
+      await run(c, 'BEGIN', `SELECT count(*) AS read_${++readCount} FROM orders`);
+      await addOrder();
+      expect(await outcomeOf(c, `INSERT INTO ${write} DEFAULT VALUES`)).toBe(1);
+      await c.query('COMMIT');
+    }
+  });
+
   test('fails only at the use of the time, also for a default that is new', async () => {
     const c = await open();
     await sql(fixture.primary, 'CREATE TABLE later (at timestamptz)');
