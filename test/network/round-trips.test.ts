@@ -35,11 +35,12 @@ const LIMITS: Record<keyof typeof OPERATIONS, number> = {
   'Connect, read': 2,
   'SET search_path, read': 2,
   INSERT: 1,
-  'Transaction: read, write': 3,
+  // The BEGIN reaches the primary before the read begins, so that now() is not later than the read.
+  'Transaction: read, write': 4,
   'Transaction: read, write, beside writers': 4,
   'Transaction: set_config, read': 2,
   'Transaction: SET LOCAL ROLE, read': 2,
-  'Transaction: set_config, read, write': 4,
+  'Transaction: set_config, read, write': 5,
 };
 
 const ROUND_TRIP_MS = 10;

@@ -1,7 +1,7 @@
 // The reads and the setup of a transaction before its first write, and which of those reads have preceded its BEGIN on
 // the primary. `replay/verify-reads.ts` explains why that matters.
 
-import type { ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, withoutLargeMessages } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 
 /** The reads beyond these limits count as changed. */
@@ -32,7 +32,9 @@ export class LeadingRequests {
     this.#bytes += request.bytes;
     this.#isClosed = this.#requests.length >= MAX_REQUESTS || this.#bytes > MAX_BYTES;
     const isRead = kind !== 'setup' || this.#isClosed;
-    this.#requests.push({ request, digest: this.#isClosed ? null : digest, isRead });
+    this.#requests.push(
+      this.#isClosed ? { request: withoutLargeMessages(request), digest: null, isRead } : { request, digest, isRead },
+    );
     if (isRead) this.#readCount = this.#requests.length;
     if (kind === 'replica-read' && request.arrivedAtMs <= this.#unprotectedUntilMs)
       this.#unverifiedCount = this.#readCount;
