@@ -86,7 +86,7 @@ export class ConnectionReleaser implements ReclaimableSession {
     // The reader may have resumed, and dispatched another request.
     if (this.#isBusy()) return;
     const { primary, replica } = backends;
-    const connectionToRollBack = this.#ifAbandoned(replica) ?? this.#ifAbandoned(primary);
+    const connectionToRollBack = (replica && this.#ifAbandoned(replica)) ?? (primary && this.#ifAbandoned(primary));
     if (connectionToRollBack && !this.#waiter.isWaiting)
       return this.#auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
@@ -142,8 +142,8 @@ export class ConnectionReleaser implements ReclaimableSession {
     );
   }
 
-  #ifAbandoned(connection: BackendConnection | null): BackendConnection | null {
-    return connection?.status !== 'I' && this.#components.state.transaction?.connection !== connection
+  #ifAbandoned(connection: BackendConnection): BackendConnection | null {
+    return connection.status !== 'I' && this.#components.state.transaction?.connection !== connection
       ? connection
       : null;
   }

@@ -40,6 +40,7 @@ import { analyzeCompletion, hasNoKnownSideEffects, lacksOnlyTables, UNKNOWN_TEXT
 import {
   findSettingResetsStillInEffect,
   findStartupSettingResets,
+  NO_RESETS,
   type StartupSettingResets,
 } from '../state/resets.ts';
 import { updateStatelessTables } from '../state/stateless-tables.ts';
@@ -403,6 +404,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets {
+    if (entry.request.effects.length === 0) return NO_RESETS;
     const { backends, state } = this.#components;
     const startupSettings = backends.usesLoginSettings(state.settings.startupSettings)
       ? SettingValueMap.EMPTY

@@ -17,7 +17,7 @@ import type { SessionSettings } from './session-settings.ts';
 /** The startup settings that were reset, by name, each with the scope of the reset. */
 export type StartupSettingResets = ReadonlyMap<string, 'session' | 'transaction'>;
 
-const NO_RESETS: StartupSettingResets = new Map();
+export const NO_RESETS: StartupSettingResets = new Map();
 
 /** RESET ALL does not affect these settings (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
