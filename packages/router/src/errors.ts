@@ -303,6 +303,12 @@ export const sessionLockOnReplicaError = (): RouterFailure =>
     'terminating connection because it took an advisory lock on a replica, where it excludes no other client',
     'Take the lock on the primary, without the hint understudy:replica.',
   );
+export const stateOnReplicaError = (): RouterFailure =>
+  fatal(
+    '40001',
+    'terminating connection because a definition that has just changed left session state on a replica',
+    'Connect again, and repeat the transaction.',
+  );
 /** The backend that ran the statement crashed. The statement is not retried, because it may have caused the crash. */
 export const backendCrashedError = (): RouterFailure =>
   error(

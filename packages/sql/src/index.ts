@@ -23,6 +23,7 @@ export { ANY_SETTING, COMMIT_SETTINGS } from './catalog/function-source.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { PREFER_SCANS_SQL } from './catalog/queries.ts';
 export { PREPARE_CATALOG_POLLS_SQL, READ_CATALOG_ACTIVITY_SQL, readCatalogChanges } from './catalog/read-catalog.ts';
+export * from './catalog/recent-definitions.ts';
 export { mayChangeSearchPath } from './catalog/search-path.ts';
 export { type FirstArgument, forEachFirstArgument } from './catalog/setting-helpers.ts';
 export * from './classify/classifier.ts';

@@ -168,6 +168,8 @@ export interface BackendConnectionPool {
   recordCurrvalUse(): void;
   /** See `CheckoutConnection.pool`. */
   readonly keepsSequenceCaches: boolean;
+  /** Has a checked-out connection closed or reset when it is released, because it may have unknown state. */
+  retire(connection: BackendConnection): void;
 }
 
 /** An aborted backend is cancelled at growing intervals, for about a minute. */

@@ -20,15 +20,15 @@ export class InternalStatement {
   }
 
   /** Queues the query without a Sync. `handler` also receives an error of the Parse. */
-  send(connection: BackendConnection, handler: ResponseHandler, parameter?: string): void {
+  send(connection: BackendConnection, handler: ResponseHandler, ...parameters: readonly string[]): void {
     const { statementCache } = connection;
     const name = this.#name;
     if (!statementCache.hasInternalStatement(name))
       connection.exchange(this.#prepare, { ...handler, onDone: statementCache.addInternalStatement(name) });
     const messages =
-      parameter === undefined
+      parameters.length === 0
         ? this.#runWithoutParameters
-        : Buffer.concat([frontend.encodeBind(name, name, [parameter]), this.#execute]);
+        : Buffer.concat([frontend.encodeBind(name, name, parameters), this.#execute]);
     connection.exchange(messages, handler);
   }
 }

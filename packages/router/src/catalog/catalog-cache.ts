@@ -1,7 +1,7 @@
 // A database's cached catalog as the sessions of one role use it. All roles share one `CatalogPoller`, which documents
 // the methods that are passed on to it.
 
-import { CatalogSnapshot, LatestCatalogLookup, type SchemaChange } from '@understudy/sql';
+import { type CatalogCoverage, CatalogSnapshot, LatestCatalogLookup, type SchemaChange } from '@understudy/sql';
 import { type CatalogPoller, type LoadGoal } from './catalog-poller.ts';
 
 const NO_SETTINGS: ReadonlySet<string> = new Set();
@@ -30,6 +30,10 @@ export class CatalogCache {
   /** Names of the custom settings that the database's functions set. */
   get customSettingNames(): ReadonlySet<string> {
     return this.lookup.snapshot?.customSettingNames ?? NO_SETTINGS;
+  }
+
+  get coverage(): CatalogCoverage | null {
+    return this.#poller.coverage;
   }
 
   get isStale(): boolean {
@@ -78,6 +82,10 @@ export class CatalogCache {
 
   confirmChangesUntil(atMs: number): boolean {
     return this.#poller.confirmChangesUntil(atMs);
+  }
+
+  recordDefinitionsBy(xids: readonly number[]): void {
+    this.#poller.recordDefinitionsBy(xids);
   }
 
   invalidate(): void {

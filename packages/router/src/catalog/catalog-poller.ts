@@ -8,8 +8,11 @@ import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { getServerKey } from '@understudy/core/routing';
 import {
+  type CatalogCoverage,
   CatalogGraph,
   CatalogIndex,
+  findCoverage,
+  isCovered,
   PREPARE_CATALOG_POLLS_SQL,
   READ_CATALOG_ACTIVITY_SQL,
   readCatalogChanges,
@@ -85,6 +88,10 @@ export interface CatalogPollerOptions {
 export class CatalogPoller {
   /** The copy of the catalog, or null if it has not been loaded. Each change replaces the graph. */
   graph: CatalogGraph | null = null;
+  /** The transactions whose definitions the copy has. Null until it has been loaded. */
+  coverage: CatalogCoverage | null = null;
+  /** The transactions that {@link recordDefinitionsBy} has reported, until a poll has followed. */
+  readonly #reportedXids = new Set<number>();
   /** True if backends in the database may have preloaded a library of which the router knows nothing. */
   hasUnknownLibrary = false;
   /** A name is never removed, because a backend keeps its libraries when the settings change. */
@@ -350,6 +357,13 @@ export class CatalogPoller {
     this.#interruptSleep?.();
   }
 
+  /** Records that a backend has shown definitions by these committed transactions. */
+  recordDefinitionsBy(xids: readonly number[]): void {
+    const { size } = this.#reportedXids;
+    for (const xid of xids) if (this.coverage === null || !isCovered(this.coverage, xid)) this.#reportedXids.add(xid);
+    if (this.#reportedXids.size > size) this.invalidate();
+  }
+
   /**
    * Like {@link invalidate}, but the change is read only when a statement waits for it, when the run of DDL has ended,
    * or with the next periodic poll.
@@ -490,13 +504,18 @@ export class CatalogPoller {
     const statelessChanges = this.#unreadStatelessChanges;
     const beganAtMs = performance.now();
     const requested = [...this.#requestedNames];
+    const reportedXids = [...this.#reportedXids];
     const activity = await this.#queryValue(connection, READ_CATALOG_ACTIVITY_SQL);
+    const snapshot =
+      activity?.split(' ')[0] ?? (await this.#queryValue(connection, 'SELECT pg_catalog.pg_current_snapshot()'));
     const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
     // The fingerprint does not cover the types of columns, so any DDL counts here.
     this.#resultTypes.isOutdated ||=
       hasChanged || tableChanges + statelessChanges > 0 || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection, this.#index));
     this.#lastActivity = activity;
+    this.coverage = findCoverage(snapshot!, [...(this.coverage?.laterXids ?? []), ...reportedXids]);
+    for (const xid of reportedXids) this.#reportedXids.delete(xid);
     this.#polledAtMs = beganAtMs;
     this.#completeUntilMs = activity !== null ? beganAtMs : Math.max(this.#completeUntilMs, this.#serverFreshAtMs);
     if (activity !== null) this.#options.announcePoll?.(this.#digest);

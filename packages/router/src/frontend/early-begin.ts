@@ -29,7 +29,7 @@ interface Components {
   readonly backends: Readonly<SessionBackends>;
 }
 
-/** A read counts as new for this many runs. */
+/** A read counts as new until this many of its transactions have ended. */
 const NEW_READ_RUNS = 3;
 /** After a statement that names the time has followed a read, the read is protected for this many runs. */
 const PROTECTED_RUNS = 1_000;
@@ -61,8 +61,8 @@ interface LeadingReads {
 export class EarlyBegin {
   readonly #components: Components;
   #reads: LeadingReads | null = null;
-  /** True if the last transaction that began with a read has also written. This stands in for a new read's score. */
-  #hasLastWritten = false;
+  /** True if the last transaction that began with a read has not written. This stands in for a new read's score. */
+  #hasOnlyRead = false;
 
   constructor(components: Components) {
     this.#components = components;
@@ -102,12 +102,13 @@ export class EarlyBegin {
     reads.statements = append(reads.statements, statement);
     const { context, backends } = this.#components;
     const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
-    const isNew = statement.leadingRunCount <= NEW_READ_RUNS;
-    const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE || (isNew && this.#hasLastWritten);
+    const isNew = statement.endedLeadingRunCount < NEW_READ_RUNS;
+    const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE;
     statement.leadsToWriteScore = Math.max(0, statement.leadsToWriteScore - 1);
-    const isNeeded = (precedesTime || precedesWrite) && context.positions.view.outage.primaryAnswers;
+    const { primaryAnswers } = context.positions.view.outage;
+    const isNeeded = (precedesTime || precedesWrite || (isNew && !this.#hasOnlyRead)) && primaryAnswers;
     const isUseful = isNew || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
-    reads.isNeeded ||= isNeeded;
+    reads.isNeeded ||= isNeeded && (precedesTime || precedesWrite);
     if (backends.reserved !== null || (!isNeeded && (reads.hasTried || !isUseful))) return null;
     const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
     const primary = backends.getPrimaryPool()?.key.server;
@@ -156,7 +157,8 @@ export class EarlyBegin {
     const { backends } = this.#components;
     if (backends.primary?.hasEarlyBegin) backends.release(backends.primary);
     if (backends.reserved !== null) backends.release(backends.reserved);
-    this.#hasLastWritten = this.#reads.hasWritten;
+    this.#hasOnlyRead = !this.#reads.hasWritten;
+    for (const each of this.#reads.statements) each.endedLeadingRunCount += 1;
     this.#reads = null;
   }
 

@@ -8,6 +8,7 @@ import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { BackendPool, type CheckoutCriteria, type PendingCheckout } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
+import { getDefinitionCheck } from '../requests/definition-check.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionContext } from './session-context.ts';
 
@@ -38,8 +39,8 @@ export class SessionBackends {
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   hasEnded = false;
-  /** The connection that has run a text which the router has not analyzed. */
-  #retired: BackendConnection | null = null;
+  /** The connections that have run a text or a definition which the router has not analyzed. */
+  #retired: WeakSet<BackendConnection> | null = null;
   /**
    * The server role (primary or replica) for which the next checkout must open a new connection, because state that
    * other clients left on pooled connections would affect this session. Null if any connection will do.
@@ -193,14 +194,28 @@ export class SessionBackends {
 
   /** Has the connection closed when the session gives it up, because no command is known to clean it. */
   retire(connection: BackendConnection): void {
-    this.#retired = connection;
+    (this.#retired ??= new WeakSet()).add(connection);
   }
 
   /** Returns a connection with nothing in flight to its pool. */
   release(connection: BackendConnection): void {
     this.detach(connection);
-    if (connection === this.#retired) connection.discard(new Error('it has run SQL that was not analyzed'));
-    else this.#context.pools.release(connection);
+    if (this.#retired?.has(connection)) connection.discard(new Error('it has run SQL that was not analyzed'));
+    else this.#returnToPool(connection);
+  }
+
+  /** Requests may still be unchecked, as after a retry, or if the client has gone. Their state is then dropped. */
+  #returnToPool(connection: BackendConnection): void {
+    const check = getDefinitionCheck(connection);
+    if (!check.isDue || connection.isLost) return this.#context.pools.release(connection);
+    if (connection.pendingResponses.size > 0) return connection.discard(new Error('its requests cannot be checked'));
+    connection.checkIn();
+    connection.socket.resume();
+    if (connection.status !== 'I') connection.endTransactionInBackground('ROLLBACK');
+    void check.finish(true).then(([verdict]) => {
+      if (verdict !== 'same') connection.pool?.retire(connection);
+      this.#context.pools.release(connection);
+    });
   }
 
   /**
@@ -245,16 +260,19 @@ export class SessionBackends {
   }
 
   #dispose(primary: BackendConnection | null, replica: BackendConnection | null, state: SessionState): void {
-    if (replica !== null) this.#context.pools.release(replica);
+    if (replica !== null) this.release(replica);
     if (primary === null) return;
-    if (primary === this.#retired || state.awaitingCatalog !== null)
-      return primary.discard(new Error('the client is gone'));
+    if (this.#retired?.has(primary)) return primary.discard(new Error('the client is gone'));
+    if (state.awaitingCatalog !== null) {
+      primary.pool?.retire(primary);
+      return this.#context.pools.release(primary);
+    }
     const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;
     // A connection that still needs an audit is also closed: server-side code may have defined custom settings on it,
     // and DISCARD ALL does not remove their names.
     if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
-      if (isClean) this.#context.pools.release(primary);
+      if (isClean) this.#returnToPool(primary);
       else primary.discard(new Error('the client is gone'));
-    } else void resetConnection(primary).then(() => this.#context.pools.release(primary));
+    } else void resetConnection(primary).then(() => this.#returnToPool(primary));
   }
 }

@@ -105,8 +105,10 @@ export async function prepareLaneConnection(
   profile: LaneProfile,
   catalog: CheckoutCatalog | null,
 ): Promise<void> {
-  const session = describeLaneSession(profile);
-  const { settings } = profile;
+  // A lane repeats reads, so the primary too must refuse one that a migration has turned into a write.
+  const settings =
+    connection.role === 'primary' ? profile.settings.with([['default_transaction_read_only', 'on']]) : profile.settings;
+  const session = { ...describeLaneSession(profile), settings };
   // If a step fails, the reads behind it run with other settings. Their responses are discarded, and they cannot write.
   const usesPreamble = connection.role === 'replica' && mayApplyInPreamble(connection, settings);
   const onError = (fields: ErrorFields): void => {

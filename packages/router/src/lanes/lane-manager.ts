@@ -192,7 +192,7 @@ export class MultiplexedLaneManager {
   readonly #flush = (): void => {
     for (const group of this.#batchGroups.splice(0)) {
       group.batchLane = null;
-      for (const lane of group.lanes) lane.connection.flush();
+      for (const lane of group.lanes) lane.flush();
     }
   };
 

@@ -8,7 +8,8 @@
 // - the lane's connection is lost
 // - the response is too large to buffer
 // - the read's SQL must be parsed again
-// - it is slow, or a slow read ahead of it blocks the lane
+// - it is slow, or a slow read blocks the lane
+// - its batch has met a changed definition, and so may have left or met session state (requests/definition-check.ts)
 
 import { performance } from 'node:perf_hooks';
 import { BackendMessageType, type ErrorFields, ProtocolError, type RangeList, readErrorFields } from '@understudy/wire';
@@ -17,6 +18,7 @@ import { Deque } from '../backend/deque.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { type DefinitionVerdict, getDefinitionCheck } from '../requests/definition-check.ts';
 import { RESULT_TYPE_CHANGED_ERROR, usedCachedParse } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
@@ -37,7 +39,7 @@ export interface MultiplexedReadListener {
 /**
  * Why a read was removed from its lane. These values appear in the retry statistics.
  * - `lost`: the connection was lost.
- * - `shed`: the read was queued behind a slow read, or behind settings that the server has refused.
+ * - `shed`: the read was queued with a slow read or a changed definition, or behind settings that were refused.
  * - `slow`: the read itself has run too long.
  * - `too-large`: the response exceeded the buffer limit.
  * - `anew`: the read failed after the router had answered its Parse message from the cache, so a backend must parse the
@@ -109,6 +111,11 @@ export class MultiplexedLane implements BackendConnectionOwner {
   readonly connection: BackendConnection;
   readonly #sendContext: SendContext;
   readonly #reads = new Deque<MultiplexedLaneRead>();
+  /** The reads that have left `#reads`, and wait for the definition check of their batch. */
+  readonly #answered = new Deque<MultiplexedLaneRead>();
+  #deliveredCount = 0;
+  /** The definition checks in flight, and those that had to be repeated. A check before a repetition proves nothing. */
+  readonly #checks = { pending: 0, repeats: 0 };
   readonly #onEmpty: (lane: MultiplexedLane) => void;
   readonly #onClosed: (lane: MultiplexedLane) => void;
   /** When the first read's response would have arrived if the backend had needed no time for it. */
@@ -137,7 +144,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
   }
 
   get inFlightCount(): number {
-    return this.#reads.size;
+    return this.#reads.size + this.#answered.size;
   }
 
   hasCapacity(nowMs: number): boolean {
@@ -150,7 +157,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       return false;
     // A client is waiting for a dedicated connection. Let the lane drain, so that its connection can be handed over.
     if (this.connection.pool?.lanesMustReleaseConnection) return false;
-    return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS;
+    return this.inFlightCount === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS;
   }
 
   /** The number of reads that the backend can complete within {@link MAX_BATCH_MS}. */
@@ -158,7 +165,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     return MAX_BATCH_MS / this.#meanServiceMs;
   }
 
-  /** Appends a read to the pipeline. The caller must flush the connection. */
+  /** Appends a read to the pipeline. The caller must call {@link flush}. */
   send(request: ClientRequest, listener: MultiplexedReadListener, nowMs: number): MultiplexedLaneRead {
     const read: MultiplexedLaneRead = {
       connection: this.connection,
@@ -179,9 +186,38 @@ export class MultiplexedLane implements BackendConnectionOwner {
     return read;
   }
 
-  /** Evicts the reads behind a slow one, and later that read too. */
+  /** Writes the reads since the last call as one batch, which ends with the check of their definitions. */
+  flush(): void {
+    const { sentCount } = this;
+    const { repeats } = this.#checks;
+    const onVerdict = (verdict: DefinitionVerdict | 'again'): void => {
+      this.#checks.pending -= 1;
+      if (verdict === 'changed') this.#abort('shed');
+      else if (verdict === 'again') {
+        this.#checks.repeats += 1;
+        this.flush();
+      } else if (verdict === 'same' && repeats === this.#checks.repeats) this.#deliverUpTo(sentCount);
+    };
+    if (getDefinitionCheck(this.connection).send(onVerdict, false)) this.#checks.pending += 1;
+    this.connection.flush();
+  }
+
+  /** Delivers the answered reads among the first `count` that the lane has sent. */
+  #deliverUpTo(count: number): void {
+    for (; this.#deliveredCount < count && this.#answered.size > 0; this.#deliveredCount++) {
+      const read = this.#answered.shift()!;
+      const { listener } = read;
+      read.listener = null;
+      if (this.inFlightCount === 0) this.emptySinceMs = performance.now();
+      listener?.onLaneResponse(read);
+    }
+    if (this.inFlightCount === 0) this.#onEmpty(this);
+  }
+
+  /** Evicts the reads around a slow one, and later that read too. */
   evictReadsIfStalled(nowMs: number): void {
-    if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS) return;
+    if (this.inFlightCount === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS) return;
+    for (const read of this.#answered) evict(read, this.connection, 'shed');
     let isFirst = true;
     for (const read of this.#reads) {
       if (!isFirst) evict(read, this.connection, 'shed');
@@ -195,6 +231,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     this.isClosing = true;
     this.#onClosed(this);
     this.connection.abort();
+    for (const read of this.#answered.clear()) evict(read, this.connection, 'shed');
     for (const [i, read] of [...this.#reads.clear()].entries()) evict(read, this.connection, i === 0 ? reason : 'shed');
   }
 
@@ -247,12 +284,9 @@ export class MultiplexedLane implements BackendConnectionOwner {
     this.#reads.shift();
     this.#headSinceMs = Math.max(now, (this.#reads.head?.sentAtMs ?? 0) + this.roundTripMs);
     this.#meanServiceMs += (read.serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
-    if (this.#reads.size === 0) this.emptySinceMs = now;
-    const { listener } = read;
-    read.listener = null;
     if (read.request.progress.resultTypeChanged) read.refusal = RESULT_TYPE_CHANGED_ERROR;
-    listener?.onLaneResponse(read);
-    if (this.#reads.size === 0) this.#onEmpty(this);
+    this.#answered.push(read);
+    if (this.#checks.pending === 0 && !getDefinitionCheck(this.connection).isDue) this.#deliverUpTo(this.sentCount);
   }
 
   onAsyncMessage(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
@@ -265,7 +299,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     const reason = cause instanceof StatementRefused ? 'shed' : 'lost';
     this.isClosing = true;
     this.#onClosed(this);
-    for (const read of this.#reads.clear()) evict(read, this.connection, reason);
+    for (const read of [...this.#answered.clear(), ...this.#reads.clear()]) evict(read, this.connection, reason);
   }
 }
 

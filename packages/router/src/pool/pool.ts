@@ -545,6 +545,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const mayClose = (await this.#loginCheck) ?? (!this.#hasIrreplaceableConnections && !this.#needsSuccessor());
     if (mayClose) return connection.end();
     await resetConnection(connection);
+    // A client that has not set one of these names reads '' instead of NULL, which is better than no connection.
+    for (const name of connection.leftovers.customSettingNames) connection.record({ kind: 'setting-found-undefined', name });
     this.#retired.delete(connection);
     connection.setPrivate(false);
     this.release(connection);
@@ -717,6 +719,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    */
   retireConnectionsUsedSince(sinceMs: number): void {
     this.#retire(sinceMs, sinceMs);
+  }
+
+  retire(connection: BackendConnection): void {
+    this.#retired.add(connection);
   }
 
   /** Retires all connections in the same way, and returns them. One that no login can replace is only reset. */

@@ -23,6 +23,7 @@ import { affectsNameResolution } from '../backend/settings-set.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
 import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
 import { checkCommitSettings } from './commit-settings.ts';
+import { type CheckedCatalog, getDefinitionCheck } from './definition-check.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { bindSettingNames, changesNameResolution, isCommit, mayChangeSetting } from './description/statements.ts';
@@ -54,6 +55,7 @@ export interface SendContext {
   readonly textCache: QueryTextCache;
   readonly maxServerStatements: number;
   readonly catalogLookup: LatestCatalogLookup;
+  readonly catalog: CheckedCatalog;
   /** True on a lane, where every read can be retried unnoticed. */
   readonly isLane?: boolean;
 }
@@ -130,12 +132,13 @@ export const listSettingsSetByCode = (
     .flatMap(each => [each.referencedNames, each.namesOfWrites])
     .flatMap(names => snapshot?.getReach(names).settingNames ?? []);
 
-/** Records any SQL in the request that may change how the backend parses and plans later statements. */
+/** Records the request for the definition check, and its SQL that may change how the backend parses and plans. */
 export function recordEffectsOnConnection(
   request: ClientRequest,
   connection: BackendConnection,
-  { catalogLookup }: SendContext,
+  { catalogLookup, catalog, isLane }: SendContext,
 ): void {
+  getDefinitionCheck(connection).add(request, catalog, isLane === true);
   const { effects, statements } = request;
   const description = describeRequest(request);
   if (description.isOnlyQueriesOrDml && !description.mayChangeSettings) return;

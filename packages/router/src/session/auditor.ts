@@ -5,12 +5,14 @@ import { maxSideEffectLevel, type SideEffectLevel } from '@understudy/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ConnectionLoss } from '../continuity/connection-loss.ts';
-import { sessionLockOnReplicaError } from '../errors.ts';
+import { sessionLockOnReplicaError, stateOnReplicaError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, withoutLargeMessages } from '../requests/client-request.ts';
+import { getDefinitionCheck } from '../requests/definition-check.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { RequestsAwaitingCatalog } from '../state/request-analysis.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { auditCustomSettings, auditEverything, queryPins, readBackSettings } from './read-back.ts';
 import { type SchemaChangeTracker } from './schema-changes.ts';
@@ -160,6 +162,72 @@ export class SessionAuditor {
       this.schemaChanges.unconfirmed
     )
       this.#blockOnAudit(this.#auditPrimary(primary));
+    else if (getDefinitionCheck(primary).isDue)
+      this.#blockOnAudit(
+        this.#checkPrimary(primary).then(isSame => (isSame ? undefined : this.#auditPrimary(primary))),
+      );
+  }
+
+  /** Returns the requests that may have run definitions which the router did not know; see definition-check.ts. */
+  async #checkDefinitions(connection: BackendConnection): Promise<readonly ClientRequest[]> {
+    const { state, backends } = this.#components;
+    const isSerializable = state.settings.defaultIsolation === 'serializable';
+    const [verdict, requests] = await getDefinitionCheck(connection).finish(isSerializable);
+    if (verdict === 'unanswered' || (verdict === 'changed' && connection.role === 'replica'))
+      backends.retire(connection);
+    if (verdict !== 'changed') return [];
+    connection.record({ kind: 'untracked-code-ran' });
+    return requests;
+  }
+
+  /** Returns false if the check has made requests unknown. */
+  async #checkPrimary(primary: BackendConnection): Promise<boolean> {
+    const { state } = this.#components;
+    const requests = await this.#checkDefinitions(primary);
+    if (requests.length === 0) return true;
+    for (const request of requests) state.awaitCatalogFor(request, 'ordinary');
+    state.applySideEffects('state');
+    this.#changedByCode = 'anything';
+    return false;
+  }
+
+  /**
+   * Moves the settings that new definitions have left on a replica into the session, and closes the connection. No
+   * other state can move, and nothing can move into a transaction that is still open, so the session then ends.
+   */
+  async #checkReplica(replica: BackendConnection): Promise<void> {
+    const { state, classifier, catalog } = this.#components;
+    const unknown = new RequestsAwaitingCatalog();
+    const requests = await this.#checkDefinitions(replica);
+    if (requests.length === 0) return;
+    for (const request of requests) unknown.add(request, 'ordinary');
+    let effects = unknown.analyze(classifier, catalog);
+    for (
+      ;
+      effects === null && !catalog.isUnavailable && !this.#loop.ended;
+      effects = unknown.analyze(classifier, catalog)
+    )
+      await catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll');
+    // Without any catalog, the audit has to do.
+    const { sideEffects, settingNames } = effects ?? { sideEffects: 'state', settingNames: [] };
+    if (sideEffects !== 'nothing' || settingNames.length > 0) {
+      const canMove = state.status === 'I' && maxSideEffectLevel(sideEffects, 'state') === 'state';
+      for (const name of settingNames) state.checkSettingName(name);
+      const result = canMove ? await auditEverything(replica, this.#components).catch(() => null) : null;
+      if (result?.pins.length !== 0) this.#loop.fail(stateOnReplicaError());
+    }
+  }
+
+  /**
+   * Checks the requests of a transaction that the router has ended on its replica in the background. Returns true if
+   * the session must wait for that.
+   */
+  checkIdleReplica(): boolean {
+    const { replica } = this.#components.backends;
+    if (replica === null || !replica.isIdle || this.#waiter.isWaiting || !getDefinitionCheck(replica).isDue)
+      return false;
+    this.#blockOnAudit(this.#checkReplica(replica));
+    return true;
   }
 
   /**
@@ -248,6 +316,11 @@ export class SessionAuditor {
     this.isAuditingPrimary = true;
     try {
       await this.#runAudit(primary, async () => {
+        const check = getDefinitionCheck(primary);
+        // The check would find the session's own changes, and end their burst.
+        if (check.hasOwnChange || state.awaitingCatalog?.hasDeferredAudit)
+          for (const request of check.waive()) state.awaitCatalogFor(request, 'audit-deferred');
+        if (check.isDue) await this.#checkPrimary(primary);
         if (this.schemaChanges.unconfirmed !== null) {
           await this.schemaChanges.confirm(primary, this.schemaChanges.unconfirmed);
           this.#loop.flushClient();
@@ -329,8 +402,13 @@ export class SessionAuditor {
     };
     const needsAudit = this.#replicaNeedsAudit;
     this.#replicaNeedsAudit = false;
-    if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
+    const { isDue } = getDefinitionCheck(replica);
+    if (!needsAudit && !settings.needsReadBack)
+      return isDue
+        ? this.#blockOnAudit(this.#checkReplica(replica).then(closeIfSettingsUntracked))
+        : closeIfSettingsUntracked();
     const audit = this.#runAudit(replica, async () => {
+      if (isDue) await this.#checkReplica(replica);
       if (!needsAudit) return await readBackSettings(replica, state);
       const { pins } = await auditEverything(replica, this.#components);
       if (pins.includes('advisory locks')) this.#loop.fail(sessionLockOnReplicaError());

@@ -56,6 +56,7 @@ export class ConnectionReleaser implements ReclaimableSession {
     const { inFlight, backends, state } = this.#components;
     const last = inFlight.last;
     if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
+    if (this.#auditor.checkIdleReplica()) return true;
     const { primary, replica } = backends;
     // A pipelined request must not run in the transaction that the router has just dropped.
     const held = primary?.status === 'I' ? replica : (primary ?? replica);
@@ -89,6 +90,7 @@ export class ConnectionReleaser implements ReclaimableSession {
     const connectionToRollBack = (replica && this.#ifAbandoned(replica)) ?? (primary && this.#ifAbandoned(primary));
     if (connectionToRollBack && !this.#waiter.isWaiting)
       return this.#auditor.rollBackAbandonedTransaction(connectionToRollBack);
+    if (this.#auditor.checkIdleReplica()) return;
     if (replica !== null && replica.isIdle) backends.release(replica);
     else if (state.isTransactionOnReplica && state.isTransactionMovable)
       (this.#idleTimer ??= setTimeout(this.#leaveReplica.bind(this), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();

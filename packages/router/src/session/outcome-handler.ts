@@ -18,6 +18,7 @@ import type { AllComponents, SessionLoop } from '../frontend/session-components.
 import { estimateDurationOnIdleServerMs } from '../lanes/lane-manager.ts';
 import { recordLeadingPrimaryRead } from '../replay/unnoticed-writes.ts';
 import { type ClientRequest, invalidateClassification } from '../requests/client-request.ts';
+import { getDefinitionCheck } from '../requests/definition-check.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
 import {
@@ -325,6 +326,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       laterRequest.progress.recordAttempt({ kind: 'discarded' });
       invalidateClassification(laterRequest);
     }
+    if (from.role === 'replica') getDefinitionCheck(from).disown(requests);
     queue.requeue(requests);
     if (this.#needsNewConnection) backends.releaseAndRequireNewConnection(from);
     else if (this.auditor.hasPostponedReadBack && from.status === 'I') this.auditor.afterTransaction(from);

@@ -2,7 +2,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { type RouteReason } from '@understudy/core/routing';
-import { FrontendMessageType, frontend } from '@understudy/wire';
+import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { prependStatement, queryInBackground } from '../backend/internal-query.ts';
@@ -17,6 +17,7 @@ import { openTransaction } from '../frontend/transaction-opening.ts';
 import { verifyReads } from '../replay/verify-reads.ts';
 import { type ClientRequest, freeSentMessagesOfOversizedBatch } from '../requests/client-request.ts';
 import { checkCommitSettings } from '../requests/commit-settings.ts';
+import { getDefinitionCheck } from '../requests/definition-check.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames } from '../requests/description/statements.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
@@ -40,6 +41,12 @@ type Components = Omit<AllComponents, 'earlyBegin'>;
  * must wait.
  */
 export type DispatchResult = 'dispatched' | 'blocked';
+
+/** Returns true if the backend is idle after the request, whether that succeeds or not. */
+const endsWithoutTransaction = ({ request, description }: RequestPlan, statusBefore: TransactionStatus): boolean =>
+  request.complete &&
+  !request.hasNextPart &&
+  (description.isPlainEnd || (statusBefore === 'I' && description.isOnlyQueriesOrDml && !request.runsUnknownSql));
 
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
 export class RequestSender {
@@ -117,6 +124,11 @@ export class RequestSender {
         bindSettingNames(request.effects, request),
         queryInBackground.bind(null, connection),
       );
+    const isLast = newRead === null && this.#components.queue.size <= 1;
+    if (isLast && state.awaitingCatalog === null && endsWithoutTransaction(plan, step.statusBefore)) {
+      const check = getDefinitionCheck(connection);
+      if (!check.hasOwnChange) check.prefetch(state.settings.defaultIsolation === 'serializable');
+    }
     connection.flushSoon();
     return 'dispatched';
   }

@@ -151,6 +151,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         textCache: queryTexts,
         maxServerStatements: options.maxServerStatements,
         catalogLookup: catalog.lookup,
+        catalog,
       },
       client,
       state,

@@ -6,6 +6,8 @@ import { readParse } from '../../../../test/support/wire-messages.ts';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, QueryTextCache } from '../../src/backend/query-text-cache.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
+import { CatalogCache } from '../../src/catalog/catalog-cache.ts';
+import { CatalogPoller, type CatalogPollerOptions } from '../../src/catalog/catalog-poller.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import { DEFAULT_ROUTER_OPTIONS } from '../../src/options.ts';
@@ -76,7 +78,12 @@ function transportOf(request: ClientRequest, state = createSession()): Transport
     allowsLanes: true,
     hasSharedLogin: true,
     session: describeSessionForCheckout(state, { hasEnded: false }),
-    sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
+    sendContext: {
+      textCache: texts,
+      maxServerStatements: 10,
+      catalogLookup,
+      catalog: new CatalogCache(new CatalogPoller({} as CatalogPollerOptions), null),
+    },
   });
   return plan.kind === 'server' ? { mayShare: plan.mayShare, lane: plan.lane } : { mayShare: false, lane: null };
 }

@@ -44,6 +44,8 @@ const ANY_FUNCTION = '#functions';
 /** Depends on everything that the role's statements can use. */
 export const ANY_OBJECT = '#objects';
 const WILDCARDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION, ANY_OBJECT]);
+/** True for the nodes that stand for whatever dynamic SQL uses. */
+export const isWildcard = (id: string): boolean => WILDCARDS.has(id);
 /**
  * Following a wildcard visits the whole graph, and blocks the event loop meanwhile. Above this
  * `CatalogIndex.graphSize`, a wildcard instead has the effects of all code in the database.
@@ -176,6 +178,15 @@ export class CatalogGraph {
       }
     }
     return [reach, visited.size] as const;
+  }
+
+  /** Returns the IDs of the nodes and of what they lead to, the nearest first. Dynamic SQL leads nowhere. */
+  listReachedIds(role: number, ids: readonly string[]): readonly string[] {
+    const visited = new Set(ids.map(id => toKey(role, id)));
+    for (const key of visited)
+      if (!WILDCARDS.has(fromKey(key)[1]))
+        for (const to of this.#describe(...fromKey(key)).dependencies) visited.add(to);
+    return [...visited].map(key => toFunctionId(fromKey(key)[1]));
   }
 
   getSummary(role: number): CodeSummary {

@@ -6,7 +6,15 @@ import { getBuiltinCategory } from '../builtins/functions.ts';
 import { ANY_ARGUMENTS, type ArgumentShape } from '../statement/argument-shape.ts';
 import type { FunctionCall, ParsedQuery, ReferencedNames } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { ANY_OBJECT, type CatalogGraph, NameNode, type ReadReach, toNamedCallId, toWriteId } from './catalog-graph.ts';
+import {
+  ANY_OBJECT,
+  type CatalogGraph,
+  isWildcard,
+  NameNode,
+  type ReadReach,
+  toNamedCallId,
+  toWriteId,
+} from './catalog-graph.ts';
 import type { CatalogIndex, NamedObject } from './catalog-index.ts';
 import type { CodeSummary } from './code-summary.ts';
 import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from './database-facts.ts';
@@ -15,6 +23,7 @@ import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
 import { analyzeFunctionSource } from './function-source.ts';
 import { type OverloadContext, OverloadFilter } from './overloads.ts';
 import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
+import { collectDefinitionNames, type DefinitionNames, MAX_CHECKED_RELATIONS } from './recent-definitions.ts';
 import { ANY_PATH, type SearchPathId } from './search-path.ts';
 
 /**
@@ -50,6 +59,8 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The router asks for this several times for each statement. */
   #hasSessionDependentPlans: boolean | undefined;
   readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
+  readonly #definitionNames = new WeakMap<ParsedQuery, DefinitionNames | null>();
+  #allDefinitionNames: DefinitionNames | null = null;
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
   readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
@@ -166,8 +177,39 @@ export class CatalogSnapshot implements CatalogLookup {
   getReach(names: ReferencedNames): ReadReach {
     const known = this.#reaches.get(names);
     if (known !== undefined) return known;
+    const parts = this.#listNodeIds(names).map(id => this.#graph.getReach(this.#role, id));
+    const reach = {
+      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
+      runsFunctions: parts.some(part => part.runsFunctions),
+      plansWhileRunning: parts.some(part => part.plansWhileRunning),
+      usesTime: parts.some(part => part.usesTime),
+      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
+    };
+    this.#reaches.set(names, reach);
+    return reach;
+  }
+
+  /** Returns the relations that a query can reach, or null if it reaches only what is built in. */
+  getDefinitionNames(query: ParsedQuery): DefinitionNames | null {
+    let names = this.#definitionNames.get(query);
+    if (names !== undefined) return names;
+    const ids = [query.referencedNames, query.namesOfWrites].flatMap(each => this.#listNodeIds(each));
+    const reached = this.#graph.listReachedIds(this.#role, ids);
+    const isDynamic = reached.some(isWildcard) || query.statements.some(({ type }) => type === 'do-block');
+    const reachesAll = isDynamic && this.index.relations.size <= MAX_CHECKED_RELATIONS;
+    names = reachesAll ? this.#getAllDefinitionNames() : collectDefinitionNames(this.index, reached, isDynamic);
+    this.#definitionNames.set(query, names);
+    return names;
+  }
+
+  #getAllDefinitionNames(): DefinitionNames | null {
+    const ids = Iterator.from(this.index.relations.values()).map(({ id }) => toWriteId(id));
+    return (this.#allDefinitionNames ??= collectDefinitionNames(this.index, ids, true));
+  }
+
+  #listNodeIds(names: ReferencedNames): readonly string[] {
     const { relations } = this.#graph.index;
-    const parts = [
+    return [
       ...names.relations.flatMap(({ schema, name }) =>
         schema === null
           ? [NameNode.read + name]
@@ -178,16 +220,7 @@ export class CatalogSnapshot implements CatalogLookup {
       ),
       ...names.functions.map(name => NameNode.function + name),
       ...names.operators.map(name => NameNode.operator + name),
-    ].map(id => this.#graph.getReach(this.#role, id));
-    const reach = {
-      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
-      runsFunctions: parts.some(part => part.runsFunctions),
-      plansWhileRunning: parts.some(part => part.plansWhileRunning),
-      usesTime: parts.some(part => part.usesTime),
-      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
-    };
-    this.#reaches.set(names, reach);
-    return reach;
+    ];
   }
 
   getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null {

@@ -297,6 +297,7 @@ function createCacheEntry(
       neededPrimaryAtMs: null,
       precedesWriteScore: 0,
       leadingRunCount: 0,
+      endedLeadingRunCount: 0,
       precedesTimeUntilRun: 0,
       leadsToWriteScore: 0,
       precedesSequenceRead: false,

@@ -31,6 +31,8 @@ export interface StatementRunStats {
   precedesWriteScore: number;
   /** The number of transactions that have run this read before they needed the primary. */
   leadingRunCount: number;
+  /** The number of those transactions that have ended. */
+  endedLeadingRunCount: number;
   /** Up to this `leadingRunCount`, a statement that names the time is expected later in the transaction. */
   precedesTimeUntilRun: number;
   /** Rises while this read's transactions write at any later point. */

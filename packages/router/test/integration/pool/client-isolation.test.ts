@@ -312,16 +312,16 @@ describe('clients that share a few backends are isolated from each other', () =>
         );
       };
       // Until the router knows that no trigger in this database changes session state, it audits the session after
-      // every write.
+      // every write. The check of its definitions is always a second transaction.
       await until('the proxy has loaded the catalog of the database', async () => {
         const start = await transactions();
         for (let i = 0; i < 10; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
-        return (await transactions()) - start < 15;
+        return (await transactions()) - start < 25;
       });
       const before = await transactions();
       for (let i = 0; i < 100; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
-      await until('the transactions are counted', async () => (await transactions()) - before >= 100);
-      expect((await transactions()) - before).toBeLessThan(150);
+      await until('the transactions are counted', async () => (await transactions()) - before >= 200);
+      expect((await transactions()) - before).toBeLessThan(250);
       await endAll([a, b]);
     });
   });

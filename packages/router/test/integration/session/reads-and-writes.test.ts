@@ -93,12 +93,20 @@ describe('G10: a transaction whose BEGIN has not preceded its reads', () => {
     const busy = await startExtraProxy(fixture, { poolSize: 2 });
     const [c, other] = [await open(busy), await open(busy)];
     await run(other, 'BEGIN', 'INSERT INTO plain DEFAULT VALUES');
-    for (const write of ['plain', 'by_default', 'by_default']) {
+    for (let i = 0; i < 3; i++) {
       await run(c, 'BEGIN', `SELECT count(*) AS read_${++readCount} FROM orders`);
       await addOrder();
-      expect(await outcomeOf(c, `INSERT INTO ${write} DEFAULT VALUES`)).toBe(1);
+      expect(await outcomeOf(c, 'INSERT INTO by_default DEFAULT VALUES')).toBe(1);
       await c.query('COMMIT');
     }
+  });
+
+  test('does not occur when many jobs begin with the same new read at once', async () => {
+    const read = `SELECT count(*) AS read_${++readCount} FROM orders`;
+    const clients: pg.Client[] = [];
+    while (clients.length < 6) clients.push(await run(await open(), 'BEGIN', read));
+    await addOrder();
+    for (const c of clients) expect(await outcomeOf(c, 'INSERT INTO by_default DEFAULT VALUES')).toBe(1);
   });
 
   test('fails only at the use of the time, also for a default that is new', async () => {

@@ -80,9 +80,11 @@ test.each([
   const log = await runAndReadLog(client, statements);
   const total = count(log, / LOG: +(statement|execute)/g);
   expect(total).toBeGreaterThanOrEqual(100);
-  expect(total - statements.length).toBeLessThan(limit);
+  const checkCount = count(log, /\) definitions\b|'pg_catalog.understudy_sentinel'/g);
+  expect(checkCount).toBeLessThanOrEqual(statements.length);
+  expect(total - checkCount - statements.length).toBeLessThan(limit);
   expect(count(log, AUDIT)).toBeLessThan(30);
-  expect(count(log, /track_counts/g)).toBeLessThan(30);
+  expect(count(log, /pg_stat_get_bgwriter_stat_reset_time/g)).toBeLessThan(30);
   await untilOnReplica(client);
 });
 

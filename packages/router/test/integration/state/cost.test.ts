@@ -57,7 +57,7 @@ async function readsOnReplica(c: pg.Client): Promise<boolean> {
   return !(await lastRoute(c)).startsWith(fixture.primary.id);
 }
 
-/** Returns the statements that the primary has run during `work`, without the query for a commit's transaction ID. */
+/** Returns what the primary has run during `work`, without the queries for a commit's ID and for new definitions. */
 async function logPrimary(work: () => Promise<unknown>): Promise<string[]> {
   const read = (): string => readFileSync(fixture.primary.spec.paths.logFile, 'utf8');
   const { length } = read();
@@ -65,7 +65,7 @@ async function logPrimary(work: () => Promise<unknown>): Promise<string[]> {
   const entries = read()
     .slice(length)
     .split(/LOG: {2}(?:statement|execute [^:]*): /);
-  return entries.slice(1).filter(text => !text.includes('pg_current_xact_id'));
+  return entries.slice(1).filter(text => !/pg_current_xact_id|understudy_sentinel|\) definitions\b/.test(text));
 }
 
 async function runAll(c: pg.Client, texts: readonly string[]): Promise<void> {
