@@ -237,14 +237,9 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected.\n\nAfter a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    what: '`RESET` of a setting from the connection string',
+    how: 'If `set_config(name, NULL, …)`, code or dynamic SQL resets such a setting when the router has not expected it, the statement fails with 40001. So it does for a default that `ALTER ROLE … SET` has changed since the login. The retry succeeds, as do later clients with the same settings. A pinned client is also disconnected, with 55000. See [startup settings](pooling.md#startup-settings). After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501.',
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
-    silent: {
-      harms:
-        "A client that selects its tenant's schema or time zone in the connection string, and calls code that resets it. The rest of the transaction uses the default.",
-      remedy: '`proxy.poolMode: session`, except for `application_name`',
-    },
     allows: null,
   },
   {
@@ -436,14 +431,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection.\n\nIf `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
+    what: 'Custom settings with computed names',
+    how: "If `set_config` with a computed name sets a custom setting (one with a dot in its name) for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     silent: {
-      harms:
-        'A helper that runs its argument as SQL and so sets a tenant, or a policy that tests `current_setting(…, true) IS NULL`.',
-      remedy:
-        "`proxy.poolMode: session` with `understudy.route = 'primary'`. For NULL and '', give the name the default '' with `ALTER DATABASE … SET`",
+      harms: 'A policy that tests `current_setting(…, true) IS NULL`.',
+      remedy: "Give the name the default '' with `ALTER DATABASE … SET`",
     },
     allows: ({ plain, router, step, setup, altered = [] }) =>
       step.includes('current_setting(') &&

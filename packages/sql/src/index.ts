@@ -19,6 +19,7 @@ export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
+export { listMentionedSettings, listSettingsInLiterals, UNNAMED_SETTING } from './catalog/dynamic-sql.ts';
 export { ANY_SETTING, COMMIT_SETTINGS } from './catalog/function-source.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { PREFER_SCANS_SQL } from './catalog/queries.ts';

@@ -84,7 +84,7 @@ export function sendRequest(
     isLane: context.isLane === true,
   };
   if (commit !== null && request.kind === 'query') {
-    sendAsExtended(request.messages[0] as ClientMessage, connection, commit);
+    sendAsExtended(request, connection, commit);
     request.progress.markSent(1);
     return;
   }
@@ -124,7 +124,7 @@ export const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
 /** Returns the settings that the functions which the request can reach may set, also for a transaction or a call. */
 export const listSettingsSetByCode = (
   { callsStatefulCode, queries }: RequestDescription,
-  { snapshot }: LatestCatalogLookup,
+  { snapshot }: Pick<LatestCatalogLookup, 'snapshot'>,
 ): readonly string[] =>
   (callsStatefulCode ? queries : [])
     .flatMap(each => [each.referencedNames, each.namesOfWrites])
@@ -246,13 +246,17 @@ function sendDuplicateParse(statement: ClientPreparedStatement, target: RequestO
  * Sends a simple Query as Parse, Bind, Describe, Execute and Sync. The client gets the same response.
  */
 function sendAsExtended(
-  { chunk, start, end }: ClientMessage,
+  { messages, statements, progress }: ClientRequest,
   connection: BackendConnection,
   commit: PendingCommit,
 ): void {
+  const { chunk, start, end } = messages[0]!;
   connection.exchange(frontend.convertQueryToParse(chunk, start, end), WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(BIND_AND_DESCRIBE, WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(EXECUTE);
+  if (progress.internalCommands !== null)
+    for (const command of statements.flatMap(progress.internalCommands))
+      sendInternalExtendedCommand(command, connection);
   requestCommitId(commit, connection);
   connection.exchange(frontend.SYNC);
 }

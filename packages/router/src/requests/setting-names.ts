@@ -1,12 +1,16 @@
-// Finds the names of the settings that a request passes to set_config() in parameters, or to setting helpers
-// (sql/src/catalog/setting-helpers.ts). PostgreSQL lists no custom settings, so the router must know their names.
+// Finds the names of the settings that a request passes to set_config() in parameters, to setting helpers
+// (sql/src/catalog/setting-helpers.ts), or to dynamic SQL. PostgreSQL lists no custom settings, so the router must know
+// their names.
 
 import {
   type FirstArgument,
   forEachFirstArgument,
   getBuiltinCategory,
+  listMentionedSettings,
+  listSettingsInLiterals,
   normalizeSettingName,
   type ParsedQuery,
+  tokenizeSql,
 } from '@understudy/sql';
 import { type ByteRange, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
@@ -19,6 +23,8 @@ interface Message extends ByteRange {
 
 /** The name of a user-defined function, or the number of a parameter that set_config() takes as its name. */
 type Receiver = string | number;
+/** The receiver of the settings that the request's strings would change as SQL. No parameter has this number. */
+const DYNAMIC_SQL = 0;
 type Call = readonly [Receiver, FirstArgument];
 
 /** A receiver of more names than this counts as one of unknown names. */
@@ -39,9 +45,18 @@ export class SettingNames {
     return this.#byReceiver.get(receiver) ?? null;
   }
 
+  /** Returns the settings that the strings of the request would change as SQL, or null if one of them is unknown. */
+  get mentioned(): ReadonlySet<string> | null {
+    return this.#byReceiver.has(DYNAMIC_SQL) ? this.get(DYNAMIC_SQL) : new Set();
+  }
+
   /** Adds the calls of a request's next message. `query` is the classification of the request's Query, if any. */
   addMessage(message: Message, query: ParsedQuery | undefined): void {
     const { type, chunk, start, end, statement } = message;
+    const parsed = type === FrontendMessageType.query ? query : statement?.classification.parsed;
+    // The catalog may show only later that a new function runs dynamic SQL.
+    if (parsed !== undefined && (parsed.runsDynamicSql || parsed.unloggedData.unknownNames.length > 0))
+      for (const name of listSettingsInStrings(message)) this.#add(DYNAMIC_SQL, name);
     if (type === FrontendMessageType.query && query !== undefined)
       forEachCall(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1), query, (receiver, argument) =>
         this.#add(receiver, typeof argument === 'string' ? argument : null),
@@ -78,6 +93,25 @@ export class SettingNames {
     this.#byReceiver.set(receiver, added !== null && added.size <= MAX_SETTING_NAMES ? added : null);
   }
 }
+
+/** Returns the settings that are mentioned in the literals of a Query, or in the literals and parameters of a Bind. */
+function listSettingsInStrings(message: Message): readonly string[] {
+  const { type, chunk, start, end, statement } = message;
+  const inLiterals = (sql: string): readonly string[] => {
+    if (!MAY_MENTION_SETTING.test(sql)) return [];
+    return sql.length > MAX_TOKENIZED_BYTES ? listMentionedSettings(sql) : listSettingsInLiterals(tokenizeSql(sql));
+  };
+  if (type === FrontendMessageType.query) return inLiterals(chunk.toString('latin1', start + FRAME_HEADER_BYTES, end));
+  if (type !== FrontendMessageType.bind || statement === null) return [];
+  return inLiterals(statement.text.textAndParameterTypes.toString('latin1', 0, statement.text.textBytes)).concat(
+    readParameters(message).flatMap(({ value }) => listMentionedSettings(value?.toString('latin1') ?? '')),
+  );
+}
+
+/** A longer text is searched as a whole, because its tokens would take too much memory. */
+const MAX_TOKENIZED_BYTES = 64 * 1024;
+/** Spares most texts the tokenizer. */
+const MAY_MENTION_SETTING = /[;'$]\s{0,99}(?:re)?set\s|set_config/i;
 
 /** Returns the calls of functions that are not built in. */
 export const listUserFunctions = ({ functions }: ParsedQuery): ParsedQuery['functions'] =>

@@ -23,6 +23,7 @@ import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
+import { findResetRisk, hasHadHiddenReset } from '../state/hidden-resets.ts';
 import {
   hasSharedStartupSetting,
   mayLackPrivilegeToRestoreSettings,
@@ -246,20 +247,25 @@ export class SessionCheckout {
     const { onlyReads, callsStatefulCode } = getLastDescription(request);
     if (!isSessionMode && state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
     if (
+      startupSettings.values.size === 0 ||
       backends.usesLoginSettings(startupSettings) ||
       state.hasBackendTransaction ||
       state.pins.isPinned ||
       backends.user.connectionSharing !== 'shared'
     )
       return false;
+    const { snapshot } = catalog.lookup;
+    const risk = findResetRisk(request, state.status, startupSettings, snapshot);
     return (
+      (risk !== null && (risk.isLikely || !risk.canBeChecked)) ||
       (isSessionMode && hasSharedStartupSetting(startupSettings)) ||
       mayLackPrivilegeToRestoreSettings(request, state.settings) ||
       mayResetStartupSettingsIndirectly(
         request,
         state.status,
-        catalog.lookup.snapshot?.resetSettingNames,
+        snapshot?.resetSettingNames,
         startupSettings,
+        hasHadHiddenReset(backends.user, startupSettings),
       )
     );
   }

@@ -10,7 +10,7 @@ import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { handleConnectionLoss } from '../continuity/connection-loss.ts';
-import { type RouterFailure, replayConflictError } from '../errors.ts';
+import { hiddenResetWhilePinnedError, type RouterFailure, replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -35,6 +35,7 @@ import {
   getCommittedDiscardEffects,
   getSoleCustomSettingName,
 } from '../state/applied-effects.ts';
+import { recordHiddenReset } from '../state/hidden-resets.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
 import { analyzeCompletion, hasNoKnownSideEffects, lacksOnlyTables, UNKNOWN_TEXT } from '../state/request-analysis.ts';
 import {
@@ -358,6 +359,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   onSessionEnded(): void {
     this.#loop.end();
+  }
+
+  onHiddenReset(): void {
+    const { backends, state } = this.#components;
+    recordHiddenReset(backends.user, state.settings.startupSettings);
+    if (state.pins.hasState) this.#loop.fail(hiddenResetWhilePinnedError());
   }
 
   onCommitInDoubt(failure: RouterFailure): void {

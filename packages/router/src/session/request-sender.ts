@@ -24,6 +24,7 @@ import { prepareAndFindInvalidStatement } from '../requests/prepare.ts';
 import { requestCommitId, sendRequest } from '../requests/send-request.ts';
 import { SessionSpeculation } from '../speculation/session-speculation.ts';
 import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
+import { addResetCheck, findResetRisk } from '../state/hidden-resets.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import { mustVerifyReads } from '../state/must-verify-reads.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
@@ -154,9 +155,13 @@ export class RequestSender {
     connection.record({ kind: 'used', session: backends, searchPathKey: settings.current.searchPathKey });
     backends.countRequest();
     if (request.hasNextPart) client.deferParameters();
-    if (!backends.usesLoginSettings(settings.startupSettings))
+    const { startupSettings } = settings;
+    if (startupSettings.values.size > 0 && !backends.usesLoginSettings(startupSettings))
       request.progress.addInternalCommands(
-        createStartupSettingsRestorer(request, statusAfter, settings.startupSettings),
+        addResetCheck(
+          createStartupSettingsRestorer(request, statusAfter, startupSettings),
+          findResetRisk(request, entry.statusBefore, startupSettings, catalog.lookup.snapshot),
+        ),
       );
     if (connection.role === 'replica') snapshots.beforeSend(entry);
     else {

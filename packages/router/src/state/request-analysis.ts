@@ -8,6 +8,7 @@ import {
   type SideEffectLevel,
   type SqlClassifier,
   type StatementCacheEntry,
+  UNNAMED_SETTING,
 } from '@understudy/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
@@ -22,7 +23,7 @@ import { mayRedefineTable } from './stateless-tables.ts';
 /** The effects on a session of code that a request's text does not show. */
 export interface CodeEffects {
   readonly sideEffects: SideEffectLevel;
-  /** The settings that the request has named in calls of setting helpers. */
+  /** The settings that the request has named in calls of setting helpers, or in strings for dynamic SQL. */
   readonly settingNames: readonly string[];
 }
 
@@ -48,6 +49,9 @@ export function analyzeCompletion(
 ): RequestAnalysis {
   const { request } = entry;
   if (entry.hasRunNothing || (sideEffects === 'nothing' && !mayUseOtherCode && !mayCommitInternally)) return NO_EFFECTS;
+  // The failure has undone the request's settings. A pin would keep the session from logging in anew for its retry.
+  if (entry.hasHiddenReset && !entry.hasCommitTag && !queries.some(each => each.sideEffects === 'permanent'))
+    return { kind: 'complete', sideEffects: 'state', settingNames: [] };
   if (hasRunUnknownText(entry, catalog)) return UNKNOWN_TEXT;
   const analyzed = queries.filter(each => !isUnknown(each));
   const runsCode = analyzed.some(mayRunCode);
@@ -56,6 +60,7 @@ export function analyzeCompletion(
     analyzed,
     () => getSettingNames(request),
     isStale || (request.runsUnknownSql && sideEffects !== 'nothing') ? 'state' : 'nothing',
+    catalog,
   );
   // A DO block may call a function that it has just defined.
   const lacksCatalog =
@@ -110,10 +115,12 @@ const mayRunCode = (query: ParsedQuery): boolean =>
 
 const listMissingNames = ({ unloggedData }: ParsedQuery): readonly string[] => unloggedData.unknownNames;
 
-function findCodeEffects(
+/** Returns the effects of the code that the queries reach, given the names that their requests pass to it. */
+export function findCodeEffects(
   queries: readonly ParsedQuery[],
   getNames: () => SettingNames,
   atLeast: SideEffectLevel,
+  catalog: CatalogSnapshot | null,
 ): CodeEffects {
   const settingNames = new Set<string>();
   let worst = atLeast;
@@ -126,6 +133,12 @@ function findCodeEffects(
       // Only a full audit finds a built-in setting.
       if (!name.includes('.')) worst = maxSideEffectLevel(worst, 'state');
     }
+  }
+  for (const { referencedNames, namesOfWrites } of queries.filter(each => each.runsDynamicSql)) {
+    const inCode = [referencedNames, namesOfWrites].flatMap(names => catalog?.getReach(names).mentionedSettings ?? []);
+    for (const name of [...(getNames().mentioned ?? [UNNAMED_SETTING]), ...inCode])
+      if (name === UNNAMED_SETTING) worst = maxSideEffectLevel(worst, 'unknown');
+      else settingNames.add(name);
   }
   return { sideEffects: worst === 'transaction' ? 'nothing' : worst, settingNames: [...settingNames] };
 }
@@ -227,7 +240,7 @@ export class RequestsAwaitingCatalog {
       hasRunDroppedFunction ? 'unknown' : 'nothing',
       this.#hasFurtherTexts && this.#generation !== classifier.generation ? snapshot.worstSideEffect : 'nothing',
     );
-    const { sideEffects, settingNames } = findCodeEffects(queries, () => this.#names, atLeast);
+    const { sideEffects, settingNames } = findCodeEffects(queries, () => this.#names, atLeast, snapshot);
     const inCode = queries
       .filter(each => each.sideEffects !== 'nothing')
       .flatMap(({ effects, referencedNames, namesOfWrites }) => [

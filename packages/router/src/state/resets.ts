@@ -2,7 +2,8 @@
 // path, but a shared connection logged in without them and would return to the server's defaults.
 //
 // The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET,
-// which the router cannot intercept, the client instead gets connections that log in with its startup settings.
+// which the router cannot intercept, the client instead gets connections that log in with its startup settings. See
+// also hidden-resets.ts.
 
 import type { SessionEffect, Statement } from '@understudy/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -112,20 +113,22 @@ function mayDependOnSettings(statement: Statement): boolean {
  * database; the entry `all` stands for every setting.
  *
  * A shared connection does not show whether the role or a custom setting was reset, or set to `none` or ''. With such
- * a startup setting, every request counts, except an autocommit read without any effect on the session.
+ * a startup setting, or if `hasHadHiddenReset`, every request counts, except an autocommit read without any effect on
+ * the session.
  */
 export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,
   namesResetByFunctions: ReadonlySet<string> | undefined,
   { values, hasRoleOrCustomSetting }: SettingValueMap,
+  hasHadHiddenReset: boolean,
 ): boolean {
   const { statusAfter, callsStatefulCode, mayWrite, sideEffects } = describeRequest(request);
   const isPlain = status === 'I' && statusAfter.I === 'I' && !callsStatefulCode;
   // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
   const { effects, complete } = request;
   const mustSwitchNow = !isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState));
-  if (hasRoleOrCustomSetting && mustSwitchNow) return true;
+  if ((hasRoleOrCustomSetting || hasHadHiddenReset) && mustSwitchNow) return true;
   if (isPlain) return false;
   const resetsAny =
     namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(mayHideReset));
@@ -164,8 +167,8 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Settings that typically differ for each application process. The router does not open separate connections to protect
- * these settings from a RESET, because every process would then get its own pool.
+ * Settings that typically differ for each application process. The router does not open separate connections for them
+ * as a mere precaution, because every process would then get its own pool.
  */
 const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 

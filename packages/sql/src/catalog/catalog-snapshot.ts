@@ -30,6 +30,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   ...((a.readsStatementStatistics || b.readsStatementStatistics) && { readsStatementStatistics: true }),
   ...((a.usesUnloggedData || b.usesUnloggedData) && { usesUnloggedData: true }),
   ...((a.usesAmbiguousDeclarations || b.usesAmbiguousDeclarations) && { usesAmbiguousDeclarations: true }),
+  ...((a.runsDynamicSql || b.runsDynamicSql) && { runsDynamicSql: true }),
 });
 
 /** The router cannot tell which temporary schema is the session's own, so such a function may do anything. */
@@ -185,6 +186,7 @@ export class CatalogSnapshot implements CatalogLookup {
       plansWhileRunning: parts.some(part => part.plansWhileRunning),
       usesTime: parts.some(part => part.usesTime),
       settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
+      mentionedSettings: [...new Set(parts.flatMap(part => part.mentionedSettings))],
     };
     this.#reaches.set(names, reach);
     return reach;
@@ -242,7 +244,10 @@ export class CatalogSnapshot implements CatalogLookup {
     const callable = this.#findCallable(functions, statement, statement.argumentShapes.get(name));
     const hasOtherMeaning = getBuiltinCategory(name) !== null || statement.indirectionNames.has(name);
     // A call that no function accepts fails, unless the cached catalog lacks an overload.
-    return callable.length === 0 && !hasOtherMeaning ? effects : this.#mergeEffectsOf(callable);
+    const called = callable.length === 0 && !hasOtherMeaning ? effects : this.#mergeEffectsOf(callable);
+    return functions.some(({ analysis }) => analysis?.executesArgument)
+      ? { ...called, executesArgument: true }
+      : called;
   }
 
   /**
@@ -263,6 +268,7 @@ export class CatalogSnapshot implements CatalogLookup {
       ...readEffects,
       ...(writeEffects.usesUnloggedData && { writeUsesUnloggedData: true }),
       ...(writeEffects.usesAmbiguousDeclarations && { usesAmbiguousDeclarations: true }),
+      ...(writeEffects.runsDynamicSql && { writeRunsDynamicSql: true }),
       isPrimaryOnlyByKind:
         relations.some(({ kind }) => kind !== '') &&
         !relations.some(({ id }) => index.getDependencies(id).some(needsPrimary)),

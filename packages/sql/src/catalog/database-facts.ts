@@ -63,6 +63,7 @@ export interface RelationEffects extends TransitiveEffects {
   readonly writeSideEffects: SideEffectLevel;
   /** True if a write may use an unlogged relation through triggers, rules or foreign keys. */
   readonly writeUsesUnloggedData?: boolean;
+  readonly writeRunsDynamicSql?: boolean;
 }
 
 /**

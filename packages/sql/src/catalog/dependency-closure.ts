@@ -23,6 +23,10 @@ export interface TransitiveEffects {
   readonly usesUnloggedData?: boolean;
   /** See `ParsedQuery.usesAmbiguousDeclarations`. For a relation, this covers writes too. */
   readonly usesAmbiguousDeclarations?: boolean;
+  /** See `ParsedQuery.runsDynamicSql`. */
+  readonly runsDynamicSql?: boolean;
+  /** True for a function that itself executes its first argument as a command. */
+  readonly executesArgument?: boolean;
 }
 
 /** The effects of an object that can be used on a replica and has no session side effects. */

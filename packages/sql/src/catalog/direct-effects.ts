@@ -45,6 +45,7 @@ export const EffectFlag = {
   customSettings: 0x80000,
   writes: 0x100000,
   statementStatistics: 0x200000,
+  dynamicSql: 0x400000,
 } as const;
 
 export interface DirectEffects {
@@ -188,6 +189,7 @@ function getSourceEffects(source: FunctionSourceAnalysis): DirectEffects {
     (mayTakeSessionLocks ? EffectFlag.sessionLocks : 0) |
     (source.dependsOnTime || source.hasTimeLiteral ? EffectFlag.dependsOnTime : 0) |
     (calledNames.has('current_setting') ? EffectFlag.readsSettings : 0) |
+    (source.mayRunAnyCommand || source.mayCallAnyFunction ? EffectFlag.dynamicSql : 0) |
     (source.resetSettingNames.size > 0 ? EffectFlag.resetsSettings : 0) |
     (calledNames.has('currval') || calledNames.has('lastval') ? EffectFlag.readsSequenceState : 0) |
     (calledNames.has('statement_timestamp') ? EffectFlag.readsStatementTime : 0) |

@@ -17,6 +17,7 @@ import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
+import { type DynamicCommands, findDynamicCommands } from './dynamic-sql.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';
@@ -27,7 +28,7 @@ import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
  * The result of analyzing a function's source. The collected names are later matched against user-defined objects in
  * every schema.
  */
-export interface FunctionSourceAnalysis {
+export interface FunctionSourceAnalysis extends DynamicCommands {
   /**
    * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
    * could run on a replica.
@@ -60,6 +61,8 @@ export interface FunctionSourceAnalysis {
   readonly resetSettingNames: ReadonlySet<string>;
   /** True if the function's dynamic SQL may call any function. */
   readonly mayCallAnyFunction: boolean;
+  /** True if the function's dynamic SQL may be any kind of command. */
+  readonly mayRunAnyCommand: boolean;
   /** True if the result may depend on the time, the user or the settings. */
   readonly dependsOnContext: boolean;
   /** True if the function reads the current time. */
@@ -168,6 +171,7 @@ export function analyzeFunctionSource(
   const { firstParameter: _, ...findings } = analyzer;
   return {
     ...findings,
+    ...findDynamicCommands(tokens, firstParameter),
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     settingArguments: findSettingArguments(tokens),
@@ -189,7 +193,9 @@ export function getBuiltinPrimaryOnlyReason(name: string): string | null {
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
-class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'searchPath' | 'settingArguments'> {
+class SourceAnalyzer
+  implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'searchPath' | 'settingArguments' | keyof DynamicCommands>
+{
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
@@ -204,6 +210,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   mayUseAnyRelation = false;
   mayRunDdl = false;
   mayCallAnyFunction = false;
+  mayRunAnyCommand = false;
   dependsOnContext = false;
   dependsOnTime = false;
   hasTimeLiteral = false;
@@ -550,6 +557,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const text = this.#tokens[from];
     const tokens = text?.kind === 'string' ? this.#tokenize(text.text) : [];
     if (!QUERY_AND_DML_COMMANDS.has(tokens[0]?.text ?? '')) {
+      this.mayRunAnyCommand = true;
       this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );

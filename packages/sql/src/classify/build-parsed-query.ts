@@ -53,7 +53,7 @@ export function buildParsedQuery(tree: PartialTree, hints: RoutingHints, context
   const [destination, reason] = getDestinationWithHints(statements, hints);
   const isMultiplexable =
     destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true;
-  const { unloggedData, usesAmbiguousDeclarations } = findReachedObjects(walked, context.facts);
+  const { unloggedData, usesAmbiguousDeclarations, runsDynamicSql } = findReachedObjects(walked, context.facts);
   const functions = collect(classified, each => each.functions, toQualifiedName);
   const sideEffects = classified.map(each => each.sideEffects).reduce(maxSideEffectLevel, 'nothing');
   return {
@@ -78,6 +78,7 @@ export function buildParsedQuery(tree: PartialTree, hints: RoutingHints, context
     referencedNames: findReferencedNames(walked.filter((_, i) => takesSnapshot(statements[i]!))),
     namesOfWrites: findReferencedNames(walked.filter((_, i) => writesRows(statements[i]!))),
     usesAmbiguousDeclarations,
+    runsDynamicSql,
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
     onlySelectsLiterals: onlySelectsLiterals(tree),
@@ -193,6 +194,7 @@ export function buildUnknownQuery(
     referencedNames: NO_NAMES,
     namesOfWrites: NO_NAMES,
     usesAmbiguousDeclarations: false,
+    runsDynamicSql: false,
     mayBeRewritten: true,
     onlySetsConstants: false,
     onlySelectsLiterals: false,

@@ -1,5 +1,5 @@
 // Finds what a query reaches through the objects that it names: the rows of unlogged relations, which a primary loses
-// when it crashes or is replaced, and functions with ambiguous declarations.
+// when it crashes or is replaced, functions with ambiguous declarations, and dynamic SQL.
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import type { CatalogLookup } from '../catalog/database-facts.ts';
@@ -16,8 +16,9 @@ export const NO_UNLOGGED_DATA: UnloggedDataUse = { isUsed: false, unknownNames: 
 export function findReachedObjects(
   statements: readonly WalkedStatement[],
   catalog: CatalogLookup,
-): Pick<ParsedQuery, 'unloggedData' | 'usesAmbiguousDeclarations'> {
+): Pick<ParsedQuery, 'unloggedData' | 'usesAmbiguousDeclarations' | 'runsDynamicSql'> {
   let isUsed = false;
+  let writeRunsDynamicSql = false;
   const reached: (TransitiveEffects | null)[] = [];
   const unknownNames = new Set<string>();
   for (const { node: statement, references, missingName } of statements) {
@@ -32,6 +33,7 @@ export function findReachedObjects(
       const effects = catalog.getRelationEffects(schema, name);
       if (effects === null && !cteNames.has(name)) unknownNames.add(schema === null ? name : `${schema}.${name}`);
       if (effects?.writeUsesUnloggedData && writtenRelations.includes(relation)) isUsed = true;
+      if (effects?.writeRunsDynamicSql && writtenRelations.includes(relation)) writeRunsDynamicSql = true;
       reached.push(effects);
     }
     for (const { schema, name } of calls) {
@@ -46,6 +48,7 @@ export function findReachedObjects(
   return {
     unloggedData: isUsed || unknownNames.size > 0 ? { isUsed, unknownNames: [...unknownNames] } : NO_UNLOGGED_DATA,
     usesAmbiguousDeclarations: reached.some(effects => effects?.usesAmbiguousDeclarations),
+    runsDynamicSql: writeRunsDynamicSql || reached.some(effects => effects?.runsDynamicSql),
   };
 }
 

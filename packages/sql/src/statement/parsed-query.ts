@@ -209,6 +209,8 @@ export interface ParsedQuery {
   readonly namesOfWrites: ReferencedNames;
   /** True if the query reaches a function with a variable whose type depends on the search path of its first call. */
   readonly usesAmbiguousDeclarations: boolean;
+  /** True if the query reaches an EXECUTE that may run any command or call any function. */
+  readonly runsDynamicSql: boolean;
   /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
   readonly mayBeRewritten: boolean;
   /**
