@@ -80,6 +80,8 @@ export interface ReadReach {
   readonly usesTime: boolean;
   /** The settings that functions set. */
   readonly settingNames: readonly string[];
+  /** See `DynamicCommands`. Leaves out the functions that only a wildcard reaches. */
+  readonly mentionedSettings: readonly string[];
 }
 
 /** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
@@ -129,6 +131,7 @@ export class CatalogGraph {
       ...((flags & EffectFlag.statementStatistics) !== 0 && { readsStatementStatistics: true }),
       ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
       ...((flags & EffectFlag.ambiguousDeclarations) !== 0 && { usesAmbiguousDeclarations: true }),
+      ...((flags & EffectFlag.dynamicSql) !== 0 && { runsDynamicSql: true }),
     };
   }
 
@@ -141,6 +144,7 @@ export class CatalogGraph {
     // Otherwise one function that computes a setting's name would put the commits of all dynamic SQL in doubt.
     if (reach.settingNames.includes(ANY_SETTING) && !this.#follow(start, false)[0].settingNames.includes(ANY_SETTING))
       reach.settingNames = reach.settingNames.filter(name => name !== ANY_SETTING);
+    if (reach.mentionedSettings.length > 0) reach.mentionedSettings = this.#follow(start, false)[0].mentionedSettings;
     // Names without an object are not cached, because clients can send any number of them.
     if (nodeCount > 1) this.#reaches.set(start, reach);
     return reach;
@@ -153,6 +157,7 @@ export class CatalogGraph {
       plansWhileRunning: false,
       usesTime: false,
       settingNames: [] as string[],
+      mentionedSettings: [] as string[],
     };
     const isRelation = (node: string): boolean =>
       node === ANY_RELATION || node.startsWith(NameNode.read) || this.index.relations.get(node) !== undefined;
@@ -168,6 +173,7 @@ export class CatalogGraph {
         TIME_CALLS.has(node) ||
         WILDCARDS.has(node) ||
         (analysis ? analysis.dependsOnTime || analysis.hasTimeLiteral : code !== undefined && code.kind !== 'trusted');
+      if (analysis) reach.mentionedSettings.push(...analysis.mentionedSettings);
       if (analysis)
         reach.settingNames.push(...analysis.settingNames, ...listSettingsOfHelperCalls(this.index, analysis));
       for (const to of this.#describe(...fromKey(key)).dependencies) {
