@@ -124,7 +124,7 @@ export const isDoBlock = ({ type }: Statement): boolean => type === 'do-block';
 /** Returns the settings that the functions which the request can reach may set, also for a transaction or a call. */
 export const listSettingsSetByCode = (
   { callsStatefulCode, queries }: RequestDescription,
-  { snapshot }: Pick<LatestCatalogLookup, 'snapshot'>,
+  { snapshot }: LatestCatalogLookup,
 ): readonly string[] =>
   (callsStatefulCode ? queries : [])
     .flatMap(each => [each.referencedNames, each.namesOfWrites])

@@ -149,18 +149,20 @@ export class RequestSender {
   /** Queues the request's unsent messages on its connection. */
   #queueMessages(entry: InFlightRequest): void {
     const { request, connection, commit, statusAfter } = entry;
-    const { sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
+    const { context, sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
     const { settings } = state;
     settings.dropPrefetchedReadBack();
     connection.record({ kind: 'used', session: backends, searchPathKey: settings.current.searchPathKey });
     backends.countRequest();
     if (request.hasNextPart) client.deferParameters();
     const { startupSettings } = settings;
+    const { defaults } = backends.user;
     if (startupSettings.values.size > 0 && !backends.usesLoginSettings(startupSettings))
       request.progress.addInternalCommands(
         addResetCheck(
           createStartupSettingsRestorer(request, statusAfter, startupSettings),
           findResetRisk(request, entry.statusBefore, startupSettings, catalog.lookup.snapshot),
+          defaults.haveChanged ? null : defaults.getValue('search_path', context.positions.configuredSettings),
         ),
       );
     if (connection.role === 'replica') snapshots.beforeSend(entry);

@@ -12,9 +12,8 @@ import { type ClientRequest, getSettingNames } from '../requests/client-request.
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames, isQueryOrDml } from '../requests/description/statements.ts';
 import type { InternalCommands } from '../requests/request-progress.ts';
-import { listSettingsSetByCode } from '../requests/send-request.ts';
 import { listUserFunctions, readParameters } from '../requests/setting-names.ts';
-import { findCodeEffects } from './request-analysis.ts';
+import { findCodeEffects, listSettingsInCode } from './request-analysis.ts';
 
 /** SQL has no RAISE, so the check fails by asking for this setting, which does not exist. */
 const FAILURE_MARKER = 'understudy_hidden_reset';
@@ -47,8 +46,7 @@ export function findResetRisk(
   { values }: SettingValueMap,
   catalog: CatalogSnapshot | null,
 ): ResetRisk | null {
-  const description = describeRequest(request);
-  const { queries, callsStatefulCode, mayCommitInternally } = description;
+  const { queries, callsStatefulCode, mayCommitInternally } = describeRequest(request);
   const { effects, statements, usedStaleCatalog } = request;
   if (effects.length === 0 && !callsStatefulCode && !usedStaleCatalog) return null;
   const known = queries.filter(each => each.statements[0]?.kind !== 'unknown');
@@ -64,7 +62,7 @@ export function findResetRisk(
   const select = (names: readonly string[]): ResetRisk['settings'] =>
     [...values].filter(([name]) => names.some(each => each === name || each === ANY_SETTING || each === 'all'));
   const settings = select(
-    runsUnreadCode ? [ANY_SETTING] : [...named, ...listSettingsSetByCode(description, { snapshot: catalog })],
+    runsUnreadCode ? [ANY_SETTING] : [...named, ...known.flatMap(each => listSettingsInCode(each, catalog))],
   );
   if (settings.length === 0) return null;
   const isNamed = select(named).length > 0 && mentionsReset(request);
@@ -84,13 +82,20 @@ const mayRunCode = (statement: Statement): boolean =>
 /**
  * Adds the check to the request's other internal commands. The router has applied each startup value with SET, so
  * another source means a RESET. That is harmless if the default is the same value, as spelled by the server. The first
- * comparison spares most checks pg_settings, which is slow.
+ * comparisons spare most checks pg_settings, which is slow.
+ * @param defaultPath The search path with which the connection has logged in, or null if that is not certain.
  */
-export function addResetCheck(others: InternalCommands | null, risk: ResetRisk | null): InternalCommands | null {
+export function addResetCheck(
+  others: InternalCommands | null,
+  risk: ResetRisk | null,
+  defaultPath: string | null,
+): InternalCommands | null {
   if (!risk?.canBeChecked) return others;
   const columns = risk.settings.map(setting => {
     const [name, startup] = setting.map(quoteAsciiLiteral);
+    const knownDefault = setting[0] === 'search_path' && defaultPath !== null ? quoteAsciiLiteral(defaultPath) : 'NULL';
     return `CASE WHEN pg_catalog.current_setting(${name}, true) OPERATOR(pg_catalog.=) ${startup} THEN NULL
+      WHEN pg_catalog.current_setting(${name}, true) OPERATOR(pg_catalog.<>) ${knownDefault} THEN NULL
       WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_show_all_settings() AS s
         WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) ${name} AND s.source OPERATOR(pg_catalog.<>) 'session') THEN NULL
       WHEN pg_catalog.current_setting(${name}) OPERATOR(pg_catalog.<>) pg_catalog.set_config(${name}, ${startup}, true)

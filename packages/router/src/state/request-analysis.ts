@@ -115,6 +115,10 @@ const mayRunCode = (query: ParsedQuery): boolean =>
 
 const listMissingNames = ({ unloggedData }: ParsedQuery): readonly string[] => unloggedData.unknownNames;
 
+/** Returns the `mentionedSettings` of the functions that the query can reach. */
+export const listSettingsInCode = (query: ParsedQuery, catalog: CatalogSnapshot | null): readonly string[] =>
+  [query.referencedNames, query.namesOfWrites].flatMap(names => catalog?.getReach(names).mentionedSettings ?? []);
+
 /** Returns the effects of the code that the queries reach, given the names that their requests pass to it. */
 export function findCodeEffects(
   queries: readonly ParsedQuery[],
@@ -134,12 +138,10 @@ export function findCodeEffects(
       if (!name.includes('.')) worst = maxSideEffectLevel(worst, 'state');
     }
   }
-  for (const { referencedNames, namesOfWrites } of queries.filter(each => each.runsDynamicSql)) {
-    const inCode = [referencedNames, namesOfWrites].flatMap(names => catalog?.getReach(names).mentionedSettings ?? []);
-    for (const name of [...(getNames().mentioned ?? [UNNAMED_SETTING]), ...inCode])
+  for (const query of queries.filter(each => each.runsDynamicSql))
+    for (const name of [...(getNames().mentioned ?? [UNNAMED_SETTING]), ...listSettingsInCode(query, catalog)])
       if (name === UNNAMED_SETTING) worst = maxSideEffectLevel(worst, 'unknown');
       else settingNames.add(name);
-  }
   return { sideEffects: worst === 'transaction' ? 'nothing' : worst, settingNames: [...settingNames] };
 }
 

@@ -80,7 +80,7 @@ export interface ReadReach {
   readonly usesTime: boolean;
   /** The settings that functions set. */
   readonly settingNames: readonly string[];
-  /** See `DynamicCommands`. Leaves out the functions that only a wildcard reaches. */
+  /** See `FunctionSourceAnalysis`. Leaves out the functions that only a wildcard reaches. */
   readonly mentionedSettings: readonly string[];
 }
 

@@ -29,6 +29,8 @@ import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
  * every schema.
  */
 export interface FunctionSourceAnalysis extends DynamicCommands {
+  /** Those of `DynamicCommands`, and the settings that the function may reset. May have `ANY_SETTING`. */
+  readonly mentionedSettings: readonly string[];
   /**
    * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
    * could run on a replica.
@@ -168,10 +170,12 @@ export function analyzeFunctionSource(
     analyzer.assumeAnything();
   }
   // The analyzer's other public fields are its findings.
-  const { firstParameter: _, ...findings } = analyzer;
+  const { firstParameter: _, nullableSettingNames, ...findings } = analyzer;
+  const { mentionedSettings, executesArgument } = findDynamicCommands(tokens, firstParameter);
   return {
     ...findings,
-    ...findDynamicCommands(tokens, firstParameter),
+    executesArgument,
+    mentionedSettings: [...mentionedSettings, ...findings.resetSettingNames, ...nullableSettingNames],
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     settingArguments: findSettingArguments(tokens),
@@ -226,6 +230,8 @@ class SourceAnalyzer
   readonly customSettingNames: Set<string> = new Set();
   readonly settingNames: Set<string> = new Set();
   readonly resetSettingNames: Set<string> = new Set();
+  /** The built-in settings for which set_config() gets a computed value, and so may get NULL. */
+  readonly nullableSettingNames: Set<string> = new Set();
 
   constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment', budget: WorkBudget) {
     this.#budget = budget;
@@ -336,6 +342,7 @@ class SourceAnalyzer
       'customSettingNames',
       'settingNames',
       'resetSettingNames',
+      'nullableSettingNames',
     ] as const)
       for (const name of fragment[names]) this[names].add(name);
   }
@@ -411,8 +418,11 @@ class SourceAnalyzer
     const name = this.#tokens[at + 2];
     const isConstant = name?.kind === 'string' && this.#isToken(at + 3, ',');
     if (isConstant && this.#isToken(at + 4, 'null')) this.resetSettingNames.add(normalizeSettingName(name.text));
+    const isCustom = name?.kind === 'string' && name.text.includes('.') && (isConstant || this.#isToken(at + 3, '||'));
+    if (isConstant && !isCustom && !(this.#tokens[at + 4]?.kind === 'string' && this.#isToken(at + 5, ',')))
+      this.nullableSettingNames.add(normalizeSettingName(name.text));
     if (this.#isLastArgumentTrue(at + 1)) {
-      const isCustom = name?.kind === 'string' && name.text.includes('.') && this.#isToken(at + 3, '||');
+      if (!isConstant && !isCustom) this.nullableSettingNames.add(ANY_SETTING);
       this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null, isCustom);
       return this.#recordTransactionSideEffect();
     }

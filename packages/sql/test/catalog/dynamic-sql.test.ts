@@ -28,6 +28,8 @@ test.each([
   ['execute (select command from t);', ['?']],
   ['execute new.command;', ['?']],
   ["perform run('set a.b = 1');", ['a.b']],
+  ["perform set_config('search_path', p, true);", ['search_path']],
+  ["perform set_config('search_path', 'public', true);", []],
   ["raise 'set a.b = 1 first';", []],
   ["select format('analyze %I', name) into c from t; execute c;", []],
   ['select replace(c, a, b) into c from t; execute c;', []],
