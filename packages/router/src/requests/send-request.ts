@@ -86,7 +86,7 @@ export function sendRequest(
     isLane: context.isLane === true,
   };
   if (commit !== null && request.kind === 'query') {
-    sendAsExtended(request.messages[0] as ClientMessage, connection, commit);
+    sendAsExtended(request, connection, commit);
     request.progress.markSent(1);
     return;
   }
@@ -249,13 +249,17 @@ function sendDuplicateParse(statement: ClientPreparedStatement, target: RequestO
  * Sends a simple Query as Parse, Bind, Describe, Execute and Sync. The client gets the same response.
  */
 function sendAsExtended(
-  { chunk, start, end }: ClientMessage,
+  { messages, statements, progress }: ClientRequest,
   connection: BackendConnection,
   commit: PendingCommit,
 ): void {
+  const { chunk, start, end } = messages[0]!;
   connection.exchange(frontend.convertQueryToParse(chunk, start, end), WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(BIND_AND_DESCRIBE, WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(EXECUTE);
+  if (progress.internalCommands !== null)
+    for (const command of statements.flatMap(progress.internalCommands))
+      sendInternalExtendedCommand(command, connection);
   requestCommitId(commit, connection);
   connection.exchange(frontend.SYNC);
 }

@@ -17,6 +17,7 @@ import { hasNonTransactionalEffect } from '../replay/replayable.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
+import { type DynamicCommands, findDynamicCommands } from './dynamic-sql.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 import { findSettingArguments, isFirstParameterArgument, keepsFirstParameter } from './setting-helpers.ts';
@@ -27,7 +28,9 @@ import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
  * The result of analyzing a function's source. The collected names are later matched against user-defined objects in
  * every schema.
  */
-export interface FunctionSourceAnalysis {
+export interface FunctionSourceAnalysis extends DynamicCommands {
+  /** Those of `DynamicCommands`, and the settings that the function may reset. May have `ANY_SETTING`. */
+  readonly mentionedSettings: readonly string[];
   /**
    * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
    * could run on a replica.
@@ -60,6 +63,8 @@ export interface FunctionSourceAnalysis {
   readonly resetSettingNames: ReadonlySet<string>;
   /** True if the function's dynamic SQL may call any function. */
   readonly mayCallAnyFunction: boolean;
+  /** True if the function's dynamic SQL may be any kind of command. */
+  readonly mayRunAnyCommand: boolean;
   /** True if the result may depend on the time, the user or the settings. */
   readonly dependsOnContext: boolean;
   /** True if the function reads the current time. */
@@ -165,9 +170,12 @@ export function analyzeFunctionSource(
     analyzer.assumeAnything();
   }
   // The analyzer's other public fields are its findings.
-  const { firstParameter: _, ...findings } = analyzer;
+  const { firstParameter: _, nullableSettingNames, ...findings } = analyzer;
+  const { mentionedSettings, executesArgument } = findDynamicCommands(tokens, firstParameter);
   return {
     ...findings,
+    executesArgument,
+    mentionedSettings: [...mentionedSettings, ...findings.resetSettingNames, ...nullableSettingNames],
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     settingArguments: findSettingArguments(tokens),
@@ -189,7 +197,9 @@ export function getBuiltinPrimaryOnlyReason(name: string): string | null {
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
-class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'searchPath' | 'settingArguments'> {
+class SourceAnalyzer
+  implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'searchPath' | 'settingArguments' | keyof DynamicCommands>
+{
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
@@ -204,6 +214,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   mayUseAnyRelation = false;
   mayRunDdl = false;
   mayCallAnyFunction = false;
+  mayRunAnyCommand = false;
   dependsOnContext = false;
   dependsOnTime = false;
   hasTimeLiteral = false;
@@ -219,6 +230,8 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   readonly customSettingNames: Set<string> = new Set();
   readonly settingNames: Set<string> = new Set();
   readonly resetSettingNames: Set<string> = new Set();
+  /** The built-in settings for which set_config() gets a computed value, and so may get NULL. */
+  readonly nullableSettingNames: Set<string> = new Set();
 
   constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment', budget: WorkBudget) {
     this.#budget = budget;
@@ -329,6 +342,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
       'customSettingNames',
       'settingNames',
       'resetSettingNames',
+      'nullableSettingNames',
     ] as const)
       for (const name of fragment[names]) this[names].add(name);
   }
@@ -404,8 +418,11 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const name = this.#tokens[at + 2];
     const isConstant = name?.kind === 'string' && this.#isToken(at + 3, ',');
     if (isConstant && this.#isToken(at + 4, 'null')) this.resetSettingNames.add(normalizeSettingName(name.text));
+    const isCustom = name?.kind === 'string' && name.text.includes('.') && (isConstant || this.#isToken(at + 3, '||'));
+    if (isConstant && !isCustom && !(this.#tokens[at + 4]?.kind === 'string' && this.#isToken(at + 5, ',')))
+      this.nullableSettingNames.add(normalizeSettingName(name.text));
     if (this.#isLastArgumentTrue(at + 1)) {
-      const isCustom = name?.kind === 'string' && name.text.includes('.') && this.#isToken(at + 3, '||');
+      if (!isConstant && !isCustom) this.nullableSettingNames.add(ANY_SETTING);
       this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null, isCustom);
       return this.#recordTransactionSideEffect();
     }
@@ -550,6 +567,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const text = this.#tokens[from];
     const tokens = text?.kind === 'string' ? this.#tokenize(text.text) : [];
     if (!QUERY_AND_DML_COMMANDS.has(tokens[0]?.text ?? '')) {
+      this.mayRunAnyCommand = true;
       this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );

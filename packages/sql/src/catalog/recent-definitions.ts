@@ -25,7 +25,6 @@ const MAX_NAMESAKES = 16;
 export const MAX_CHECKED_RELATIONS = 2_000;
 const MAX_RESOLVED_NAMES = 3;
 
-const EQUALS = 'OPERATOR(pg_catalog.=)';
 const decodeText = (hex: string): string => `pg_catalog.convert_from(pg_catalog.decode(${hex}, 'hex'), 'UTF8')`;
 const resolveName = (name: string): string => `pg_catalog.to_regclass(pg_catalog.quote_ident(${name}))::pg_catalog.oid`;
 
@@ -44,8 +43,8 @@ const FUNCTION_SCANS = "pg_catalog.pg_stat_get_xact_numscans('2691')";
 const buildSentinelSql = (oids: readonly string[], names: readonly string[]): string =>
   `SELECT pg_catalog.concat(pg_catalog.encode(pg_catalog.timestamptz_send('now'), 'hex'),
     ${names.map(name => `${resolveName(decodeText(`'${toUtf8(name).toHex()}'`))}, `).join('')}
-    pg_catalog.num_nulls(${oids.map(oid => `'${oid}'::pg_catalog.regclass, `).join('')}0)),
-  pg_catalog.current_setting('track_counts')::pg_catalog.bool AND ${FUNCTION_SCANS} ${EQUALS}
+    pg_catalog.num_nulls(ARRAY[${oids.map(oid => `'${oid}'`)}]::pg_catalog.regclass[])),
+  pg_catalog.current_setting('track_counts')::pg_catalog.bool AND ${FUNCTION_SCANS} OPERATOR(pg_catalog.=)
     CASE WHEN pg_catalog.to_regproc('pg_catalog.understudy_sentinel') IS NULL THEN ${FUNCTION_SCANS} END`;
 
 /** The sentinel of statements whose relations have none. */
@@ -94,9 +93,11 @@ const selectRecent = (rows: string): string => `SELECT x FROM (${rows}) definiti
   WHERE pg_catalog.age(x) OPERATOR(pg_catalog.<=) pg_catalog.age($1::pg_catalog.xid) AND pg_catalog.age(x) OPERATOR(pg_catalog.>=) 0`;
 
 /** Returns the IDs of the transactions, from `$1` on, that have written a function which is not temporary. */
-export const RECENT_FUNCTIONS_SQL: string = `${selectRecent(
-  `SELECT xmin x, pronamespace FROM pg_catalog.pg_proc WHERE oid OPERATOR(pg_catalog.>=) '${FIRST_NORMAL_OID}'`,
-)} AND NOT pg_catalog.pg_is_other_temp_schema(pronamespace) AND NOT pronamespace ${EQUALS} pg_catalog.pg_my_temp_schema()`;
+export const RECENT_FUNCTIONS_SQL: string = selectRecent(
+  `SELECT xmin x FROM pg_catalog.pg_proc WHERE oid OPERATOR(pg_catalog.>=) '${FIRST_NORMAL_OID}'
+    AND NOT pg_catalog.pg_is_other_temp_schema(pronamespace)
+    AND NOT pronamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()`,
+);
 
 /** `key` is equal for equal texts. `$1` is a transaction ID, and `parameters` are the further ones. */
 export interface RecentRelationsQuery {
@@ -118,22 +119,22 @@ function buildLookup(list: (typeof LISTS)[number], parameter: number, hasWrites:
   // The subquery hides the array's length, so that the server keeps one plan.
   const names = `pg_catalog.unnest((SELECT ${decodeText(`$${parameter}`)}::pg_catalog.${list === 'commonOids' ? 'oid' : 'name'}[])) n`;
   const isNamed = {
-    relations: `relname ${EQUALS} n`,
-    commonRelations: `oid ${EQUALS} ${resolveName('n')}`,
-    commonOids: `oid ${EQUALS} n`,
+    relations: `relname OPERATOR(pg_catalog.=) n`,
+    commonRelations: `oid OPERATOR(pg_catalog.=) ${resolveName('n')}`,
+    commonOids: `oid OPERATOR(pg_catalog.=) n`,
   }[list];
   return `SELECT d.x FROM ${names},
     LATERAL (SELECT oid FROM pg_catalog.pg_class WHERE ${isNamed} ${hasWrites ? '' : 'AND (relhasrules OR relrowsecurity)'} OFFSET 0) c,
-    LATERAL (SELECT xmin x FROM pg_catalog.pg_depend WHERE refclassid ${EQUALS} '1259' AND refobjid ${EQUALS} c.oid
-      AND deptype OPERATOR(pg_catalog.<>) 'n' AND classid::pg_catalog.int8 ${EQUALS} ANY ('{${CLASSES_OF_READS}${hasWrites ? `,${CLASSES_OF_WRITES}` : ''}}'::pg_catalog.int8[]) OFFSET 0) d`;
+    LATERAL (SELECT xmin x FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) '1259' AND refobjid OPERATOR(pg_catalog.=) c.oid
+      AND deptype OPERATOR(pg_catalog.<>) 'n' AND classid::pg_catalog.int8 OPERATOR(pg_catalog.=) ANY ('{${CLASSES_OF_READS}${hasWrites ? `,${CLASSES_OF_WRITES}` : ''}}'::pg_catalog.int8[]) OFFSET 0) d`;
 }
 
 /** Selects the relations that have one of the names in `$2`, but none of the OIDs in this parameter. */
 const buildRenameLookup = (parameter: number): string =>
   `SELECT c.x FROM pg_catalog.unnest((SELECT ${decodeText('$2')}::pg_catalog.name[])) n,
-    LATERAL (SELECT xmin x FROM pg_catalog.pg_class WHERE relname ${EQUALS} n AND relkind ${EQUALS} ANY ('{r,p,v}')
+    LATERAL (SELECT xmin x FROM pg_catalog.pg_class WHERE relname OPERATOR(pg_catalog.=) n AND relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v}')
       AND relpersistence OPERATOR(pg_catalog.<>) 't'
-      AND NOT oid ${EQUALS} ANY ((SELECT ${decodeText(`$${parameter}`)})::pg_catalog.oid[]) OFFSET 0) c`;
+      AND NOT oid OPERATOR(pg_catalog.=) ANY ((SELECT ${decodeText(`$${parameter}`)})::pg_catalog.oid[]) OFFSET 0) c`;
 
 /** The result is hexadecimal, because the backend may have any client encoding. */
 function formatArray(values: readonly string[]): string {
