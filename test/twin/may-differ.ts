@@ -431,6 +431,16 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A reset or a custom setting that no text shows',
+    how: 'The router misses a few [resets of a startup setting](pooling.md#startup-settings), after which the rest of the transaction sees the default. A custom setting whose name is in [no literal or parameter](pooling.md#settings-in-dynamic-sql) is lost when its client changes connections; it never reaches another client.',
+    why: 'PostgreSQL reports no reset, and does not list custom settings.',
+    silent: {
+      harms: 'A deferred trigger that resets the search path, or a stored query that sets a tenant.',
+      remedy: "`proxy.poolMode: session` with `understudy.route = 'primary'`",
+    },
+    allows: null,
+  },
+  {
     what: 'Custom settings with computed names',
     how: "If `set_config` with a computed name sets a custom setting (one with a dot in its name) for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',

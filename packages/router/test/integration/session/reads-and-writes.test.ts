@@ -230,7 +230,8 @@ describe('G4: index-only scans on a replica', () => {
       `DROP TABLE IF EXISTS scanned; CREATE TABLE scanned (id int PRIMARY KEY, name text DEFAULT repeat('x', 200))
         WITH (autovacuum_enabled = false); INSERT INTO scanned SELECT generate_series(1, 9999, 10)`,
     );
-    for (const text of ['VACUUM ANALYZE scanned', 'DELETE FROM scanned WHERE id BETWEEN 1000 AND 2000']) {
+    // The sockets' buffers hold about 100 rows. Replay would wait for a scan that has got to a page with deleted ones.
+    for (const text of ['VACUUM ANALYZE scanned', 'DELETE FROM scanned WHERE id BETWEEN 2400 AND 3400']) {
       await waitForFeedback();
       await sql(fixture.primary, text);
     }
@@ -256,7 +257,7 @@ describe('G4: index-only scans on a replica', () => {
     await until('the first rows have arrived', () => c.socket.readableLength > 1000);
     await until('the scan waits for the client', () => hasBackend(replica, "wait_event = 'ClientWrite'"));
     for (const text of [
-      "UPDATE scanned SET name = '' WHERE id BETWEEN 1000 AND 2000",
+      "UPDATE scanned SET name = '' WHERE id BETWEEN 2400 AND 3400",
       'INSERT INTO scanned SELECT generate_series(2, 600, 10)',
       'VACUUM scanned',
     ])
