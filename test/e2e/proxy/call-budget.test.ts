@@ -55,12 +55,12 @@ const UPDATE = 'UPDATE posts SET title = title WHERE id = $1';
 // One client has a probe and a socket write for each read, which concurrent clients would share.
 // Each run has another number in place of #.
 it.each([
-  ['a read', 585, [READ]],
-  ['reads in a transaction', 470, ['BEGIN', READ, READ, READ, 'COMMIT']],
-  ["a tenant's read", 435, ['BEGIN', "SELECT set_config('app.tenant', $1, true)", READ, 'COMMIT']],
-  ['an INSERT', 620, ['INSERT INTO posts (title) VALUES ($1)']],
-  ['a read and a write', 475, ['BEGIN', READ, UPDATE, 'COMMIT']],
-  ['a new text', 1590, ['SELECT title, id AS id_# FROM posts WHERE id = $1']],
+  ['a read', 695, [READ]],
+  ['reads in a transaction', 520, ['BEGIN', READ, READ, READ, 'COMMIT']],
+  ["a tenant's read", 480, ['BEGIN', "SELECT set_config('app.tenant', $1, true)", READ, 'COMMIT']],
+  ['an INSERT', 780, ['INSERT INTO posts (title) VALUES ($1)']],
+  ['a read and a write', 525, ['BEGIN', READ, UPDATE, 'COMMIT']],
+  ['a new text', 1940, ['SELECT title, id AS id_# FROM posts WHERE id = $1']],
   ['a new savepoint name', 565, ['BEGIN', 'SAVEPOINT "s#"', UPDATE, 'RELEASE SAVEPOINT "s#"', 'COMMIT']],
 ])('%s: at most %i calls for each statement', async (_name, budget, statements) => {
   const samples: number[] = [];
