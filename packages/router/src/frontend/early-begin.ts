@@ -113,8 +113,9 @@ export class EarlyBegin {
     const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
     const primary = backends.getPrimaryPool()?.key.server;
     return (primary ? context.lookupServers.unlessAvoided(primary, begun).catch(() => undefined) : begun).then(() => {
-      if (isNeeded && backends.reserved === null)
-        request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('transaction-time') });
+      // A read that only expects a write returns to the replicas if the primary does not answer.
+      const reason = routeReason(precedesTime ? 'transaction-time' : 'transaction-will-write');
+      if (isNeeded && backends.reserved === null) request.progress.recordAttempt({ kind: 'needs-primary', reason });
     });
   }
 
