@@ -11,7 +11,10 @@ const is = (token: SqlToken | undefined, ...texts: readonly string[]): boolean =
   token !== undefined && token.kind !== 'string' && texts.includes(token.text);
 
 const START = String.raw`(?:^|[;'$])\s{0,99}`;
-const NAME = String.raw`(time zone|[\w."%]{1,256})`;
+const NAME = String.raw`(time zone|(?:[\w."%]|(?<=%\d)\$){1,256})`;
+const PLACEHOLDER = /%(?:\d\$)?[sIL]/g;
+/** PostgreSQL refuses any other name (valid_custom_variable_name in guc.c), so prose may have it. */
+const VALID_NAME = /^[a-z_]\w*(?:\.[a-z_]\w*)*$/i;
 const SETTING_MENTION = new RegExp(
   [
     String.raw`${START}set\s+(?:session\s+|local\s+)?${NAME}(?:\s*=|\s+to\b|\s+default\b|(?<=%s)$)`,
@@ -23,8 +26,9 @@ const SETTING_MENTION = new RegExp(
 
 /** Returns the settings that the text would set or reset as SQL, with `all` for RESET ALL. `%s` is an unknown part. */
 export const listMentionedSettings = (text: string): readonly string[] =>
-  [...text.matchAll(SETTING_MENTION)].map(([, set, reset, passed]) => {
-    const name = (set ?? reset ?? passed ?? '%').replaceAll(/[" ]/g, '');
+  [...text.matchAll(SETTING_MENTION)].flatMap(([, set, reset, passed]) => {
+    const name = (set ?? reset ?? passed ?? '%s').replaceAll(/[" ]/g, '');
+    if (!VALID_NAME.test(name.replaceAll(PLACEHOLDER, 'x'))) return [];
     return name.includes('%') ? UNNAMED_SETTING : normalizeSettingName(name);
   });
 

@@ -125,6 +125,8 @@ describe('a hidden RESET on a connection that has logged in without the startup 
 describe('dynamic SQL', () => {
   test.each([
     "INSERT INTO routed VALUES ('Set example.com up, then reset all passwords')",
+    "INSERT INTO routed VALUES ('Set 20% to savings')",
+    "INSERT INTO routed VALUES ('Set 1.5 to 2')",
     "SELECT * FROM search('set')",
     "SELECT run('UPDATE log SET i = 0 WHERE false')",
     "SELECT run(format('ANALYZE %I', relname)) FROM pg_class WHERE relname = 'one'",
