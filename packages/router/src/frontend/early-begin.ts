@@ -100,13 +100,14 @@ export class EarlyBegin {
     const isFull = reads.statements.length >= MAX_REMEMBERED_READS;
     if (reads.statements.includes(statement) || (isFull && statement.precedesTimeUntilRun !== Infinity)) return null;
     reads.statements = append(reads.statements, statement);
-    const { context, backends } = this.#components;
+    const { context, state, backends } = this.#components;
     const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
     const isNew = statement.endedLeadingRunCount < NEW_READ_RUNS;
     const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE;
     statement.leadsToWriteScore = Math.max(0, statement.leadsToWriteScore - 1);
     const { primaryAnswers } = context.positions.view.outage;
-    const isNeeded = (precedesTime || precedesWrite || (isNew && !this.#hasOnlyRead)) && primaryAnswers;
+    const mayPrecedeWrite = isNew && !this.#hasOnlyRead && state.isTransactionWritable;
+    const isNeeded = (precedesTime || precedesWrite || mayPrecedeWrite) && primaryAnswers;
     const isUseful = isNew || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
     reads.isNeeded ||= isNeeded && (precedesTime || precedesWrite);
     if (backends.reserved !== null || (!isNeeded && (reads.hasTried || !isUseful))) return null;

@@ -101,6 +101,14 @@ describe('G10: a transaction whose BEGIN has not preceded its reads', () => {
     }
   });
 
+  test('reads on a replica if it is read-only, even if its read is new and the pool is busy', async () => {
+    const busy = await startExtraProxy(fixture, { poolSize: 2 });
+    const [c, other] = [await open(busy), await open(busy)];
+    await run(other, 'BEGIN', 'INSERT INTO plain DEFAULT VALUES');
+    await c.query('BEGIN READ ONLY');
+    expect(await value(c, `SELECT pg_is_in_recovery() AS read_${++readCount} FROM one`)).toBe(true);
+  });
+
   test('does not occur when many jobs begin with the same new read at once', async () => {
     const read = `SELECT count(*) AS read_${++readCount} FROM orders`;
     const clients: pg.Client[] = [];
