@@ -9,6 +9,8 @@ export const SERVER_SPECIFIC_SETTINGS: ReadonlySet<string> = new Set([
   'cluster_name',
   'config_file',
   'data_directory',
+  // A lane on the primary turns it on.
+  'default_transaction_read_only',
   'external_pid_file',
   'hba_file',
   'hot_standby_feedback',

@@ -222,10 +222,10 @@ export function continuesAfterFailedTransaction(statements: readonly Statement[]
 
 /**
  * Returns true if SHOW gives the same value on a replica as on the primary. The value of transaction_read_only normally
- * differs, but inside a read-only transaction the value is `on` everywhere.
+ * differs, but inside a read-only transaction the value is `on` everywhere. Its default differs only on a lane.
  */
 const isSameOnAllServers = (setting: string): boolean =>
-  setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
+  ['transaction_read_only', 'default_transaction_read_only'].includes(setting) || !isServerSpecificSetting(setting);
 
 /**
  * Returns true for effects that end with the transaction, and for changes of ordinary settings. Changed settings are

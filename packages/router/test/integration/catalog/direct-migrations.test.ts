@@ -1,5 +1,5 @@
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -200,6 +200,19 @@ test.each(['auto', 'primary'])('a read on a lane that now writes does so once, w
   await sql(fixture.primary, name(define(INSERT)));
   await select(client, name('f§()'));
   expect((await client.query(name('TABLE t§'))).rowCount).toBe(1);
+});
+
+test('a lane on the primary does not show its clients that it is read-only', async () => {
+  const topology = fixture.topology.current();
+  fixture.topology.set({ ...topology, replicas: [] });
+  onTestFinished(() => fixture.topology.set(topology));
+  const client = await connectClient(fixture);
+  const { laneReads } = fixture.proxy.stats();
+  await until('reads have used a lane', async () => {
+    expect(await select(client, "current_setting('default_transaction_read_only')")).toBe('off');
+    await select(client, 'i');
+    return fixture.proxy.stats().laneReads > laneReads + 20;
+  });
 });
 
 test.each([
