@@ -54,7 +54,7 @@ interface LeadingReads {
   hasTried: boolean;
   hasWritten: boolean;
   /** True if a write or the time is expected. Otherwise the BEGIN gives way to clients that wait for a connection. */
-  isNeeded: boolean;
+  keepsConnection: boolean;
 }
 
 /** Begins a session's transactions on the primary ahead of their first statement there. */
@@ -95,7 +95,7 @@ export class EarlyBegin {
       statements: EMPTY_LIST,
       hasTried: false,
       hasWritten: false,
-      isNeeded: false,
+      keepsConnection: false,
     });
     const isFull = reads.statements.length >= MAX_REMEMBERED_READS;
     if (reads.statements.includes(statement) || (isFull && statement.precedesTimeUntilRun !== Infinity)) return null;
@@ -106,10 +106,10 @@ export class EarlyBegin {
     const precedesWrite = statement.leadsToWriteScore >= MIN_WRITE_SCORE;
     statement.leadsToWriteScore = Math.max(0, statement.leadsToWriteScore - 1);
     const { primaryAnswers } = context.positions.view.outage;
-    const mayWriteNext = isNew && !this.#hasOnlyRead && state.isTransactionWritable;
-    const isNeeded = (precedesTime || precedesWrite || mayWriteNext) && primaryAnswers;
+    const mayPrecedeWrite = isNew && !this.#hasOnlyRead && state.isTransactionWritable;
+    const isNeeded = (precedesTime || precedesWrite || mayPrecedeWrite) && primaryAnswers;
     const isUseful = isNew || statement.meanDurationMs > MAX_VERIFIED_READ_MS;
-    reads.isNeeded ||= isNeeded && (precedesTime || precedesWrite);
+    reads.keepsConnection ||= isNeeded && (precedesTime || precedesWrite);
     if (backends.reserved !== null || (!isNeeded && (reads.hasTried || !isUseful))) return null;
     const begun = Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]);
     const primary = backends.getPrimaryPool()?.key.server;
@@ -148,7 +148,7 @@ export class EarlyBegin {
     const { state, backends } = this.#components;
     if (reads?.transaction !== state.transaction) return this.end();
     const { reserved } = backends;
-    if (reserved !== null && ((!reads.isNeeded && reserved.pool?.isExhausted) || !this.#isCurrent(reserved)))
+    if (reserved !== null && ((!reads.keepsConnection && reserved.pool?.isExhausted) || !this.#isCurrent(reserved)))
       backends.release(reserved);
     else if (performance.now() - reads.startedAtMs >= MAX_UNPROTECTED_MS) void this.#begin(reads);
   }

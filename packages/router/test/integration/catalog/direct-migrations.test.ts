@@ -1,5 +1,5 @@
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -202,6 +202,19 @@ test.each(['auto', 'primary'])('a read on a lane that now writes does so once, w
   expect((await client.query(name('TABLE t§'))).rowCount).toBe(1);
 });
 
+test('a lane on the primary does not show its clients that it is read-only', async () => {
+  const topology = fixture.topology.current();
+  fixture.topology.set({ ...topology, replicas: [] });
+  onTestFinished(() => fixture.topology.set(topology));
+  const client = await connectClient(fixture);
+  const { laneReads } = fixture.proxy.stats();
+  await until('reads have used a lane', async () => {
+    expect(await select(client, "current_setting('default_transaction_read_only')")).toBe('off');
+    await select(client, 'i');
+    return fixture.proxy.stats().laneReads > laneReads + 20;
+  });
+});
+
 test.each([
   ['takes a session lock', 'PERFORM pg_advisory_lock(§)', 'SELECT f§()', 'pg_advisory_unlock(§)'],
   [
@@ -223,4 +236,22 @@ test.each([
     return select(client, name(hasState));
   };
   expect([true, '40001']).toContain(await run().catch(error => error.code ?? lost));
+});
+
+test('a client keeps its state if the primary is slow to answer the check', async () => {
+  const name = (text: string): string => text.replaceAll('§', '_slow');
+  await sql(fixture.primary, name(`CREATE TABLE t§ (i int); ${define('NULL')}`));
+  const client = await connectClient(fixture);
+  await until('the catalog', () => select(client, name('f§() IS NULL AND NOT EXISTS (TABLE t§) AND pg_is_in_recovery()')));
+  await client.query('INSERT INTO one SELECT 1 WHERE false');
+  const locker = await connectDirectly(fixture);
+  await locker.query('BEGIN; LOCK pg_enum');
+  await sql(fixture.primary, name(define(`PERFORM ${SET}`)));
+  await locker.query('LOCK pg_depend');
+  const write = client.query(name('INSERT INTO t§ SELECT f§()'));
+  const waits = "SELECT FROM pg_locks WHERE relation = 2608 AND waitstart < clock_timestamp() - interval '1.5 s'";
+  await until('the check has waited beyond its limit on a replica', async () => (await locker.query(waits)).rowCount === 1);
+  await locker.end();
+  await write;
+  expect(await select(client, name("current_setting('app.tenant§', true)"))).toBe('acme');
 });
