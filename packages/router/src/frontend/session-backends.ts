@@ -212,7 +212,7 @@ export class SessionBackends {
     connection.checkIn();
     connection.socket.resume();
     if (connection.status !== 'I') connection.endTransactionInBackground('ROLLBACK');
-    void check.finish(true).then(([verdict]) => {
+    void check.finish('serializable', true).then(([verdict]) => {
       if (verdict !== 'same') connection.pool?.retire(connection);
       this.#context.pools.release(connection);
     });

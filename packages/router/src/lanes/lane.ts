@@ -198,7 +198,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
         this.flush();
       } else if (verdict === 'same' && repeats === this.#checks.repeats) this.#deliverUpTo(sentCount);
     };
-    if (getDefinitionCheck(this.connection).send(onVerdict, false)) this.#checks.pending += 1;
+    if (getDefinitionCheck(this.connection).send(onVerdict, null)) this.#checks.pending += 1;
     this.connection.flush();
   }
 

@@ -546,7 +546,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (mayClose) return connection.end();
     await resetConnection(connection);
     // A client that has not set one of these names reads '' instead of NULL, which is better than no connection.
-    for (const name of connection.leftovers.customSettingNames) connection.record({ kind: 'setting-found-undefined', name });
+    for (const name of connection.leftovers.customSettingNames)
+      connection.record({ kind: 'setting-found-undefined', name });
     this.#retired.delete(connection);
     connection.setPrivate(false);
     this.release(connection);

@@ -11,12 +11,11 @@ import {
   type StatementCacheEntry,
 } from '@understudy/sql';
 import { frontend } from '@understudy/wire';
-import { type BackendConnection, READ_COMMITTED_SQL } from '../backend/connection.ts';
+import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE } from '../backend/errors.ts';
-import { InternalStatement } from '../backend/internal-statement.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
 import { type ClientRequest, withoutLargeMessages } from './client-request.ts';
-import { DefinitionQueries } from './definition-queries.ts';
+import { type DefaultIsolation, DefinitionQueries } from './definition-queries.ts';
 
 /** The part of `CatalogCache` that a check uses. */
 export interface CheckedCatalog {
@@ -38,7 +37,6 @@ const MAX_REPEATED_REQUESTS = 100;
 /** One more than an analysis of unknown requests takes, so that it notices the excess. */
 const MAX_TEXTS = 1_001;
 
-const SET_READ_COMMITTED = new InternalStatement('read_committed', READ_COMMITTED_SQL);
 const checks = new WeakMap<BackendConnection, DefinitionCheck>();
 
 const createCheck = (connection: BackendConnection): DefinitionCheck => new DefinitionCheck(connection);
@@ -104,7 +102,7 @@ export class DefinitionCheck {
    * Queues the queries behind requests that leave no transaction open, and does not flush. Returns false, and never
    * calls `onVerdict`, if they need no check. After the verdict `again`, those requests are part of the next check.
    */
-  send(onVerdict: (verdict: DefinitionVerdict | 'again') => void, isSerializable: boolean): boolean {
+  send(onVerdict: (verdict: DefinitionVerdict | 'again') => void, isolation: DefaultIsolation): boolean {
     const [connection, unsent] = [this.#connection, this.#unsent];
     if (unsent === null) return false;
     this.#unsent = null;
@@ -115,10 +113,7 @@ export class DefinitionCheck {
       // New code may have deallocated the statements.
       connection.statementCache.forgetInternalStatements();
     };
-    // A transaction that is serializable and read-only by default might wait for a safe snapshot.
-    if (isSerializable && connection.parameters.get('default_transaction_read_only') === 'on')
-      SET_READ_COMMITTED.send(connection, { isInternal: true, isBackground: true, onError });
-    const round = this.#queries.send(names, coverage.xmin, onError);
+    const round = this.#queries.send(names, coverage.xmin, isolation, onError);
     const onDone = (ok: boolean): void => {
       if (connection.isLost || (!ok && sqlstate === null)) return onVerdict('unanswered');
       const xids =
@@ -140,8 +135,8 @@ export class DefinitionCheck {
   }
 
   /** Like {@link send}, but keeps the verdict for {@link finish}. */
-  prefetch(isSerializable: boolean): void {
-    if (this.send(this.#onPrefetched, isSerializable)) this.#prefetchCount += 1;
+  prefetch(isolation: DefaultIsolation): void {
+    if (this.send(this.#onPrefetched, isolation)) this.#prefetchCount += 1;
   }
 
   readonly #onPrefetched = (verdict: DefinitionVerdict | 'again'): void => {
@@ -152,7 +147,7 @@ export class DefinitionCheck {
   };
 
   /** Returns the verdict on all requests so far, and those requests. No transaction may be open. Never rejects. */
-  finish(isSerializable: boolean): Promise<Conclusion> {
+  finish(isolation: DefaultIsolation, hasTimeout: boolean): Promise<Conclusion> {
     if (this.#finishing !== null) return this.#finishing;
     const { promise, resolve } = Promise.withResolvers<Conclusion>();
     const end = (verdict: DefinitionVerdict): void => {
@@ -162,12 +157,12 @@ export class DefinitionCheck {
       this.#reset();
     };
     // After a pause of this process, the answer in the socket is read first.
-    const timer = setTimeout(setImmediate, TIMEOUT_MS, end, 'unanswered');
+    const timer = hasTimeout ? setTimeout(setImmediate, TIMEOUT_MS, end, 'unanswered') : undefined;
     this.#finishing = promise;
     this.#onAnswer = () => {
       if (this.#connection.isLost) return end(this.#verdict === 'changed' ? 'changed' : 'unanswered');
       if (this.#unsent !== null) {
-        this.prefetch(isSerializable);
+        this.prefetch(isolation);
         this.#connection.flush();
       }
       if (this.#prefetchCount === 0) end(this.#verdict);

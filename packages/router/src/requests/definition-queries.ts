@@ -1,7 +1,7 @@
 // Asks one backend whether definitions are newer than the router's copy of the catalog.
 //
-// A lookup in the catalog costs about as much as a point read. A sentinel runs just before it, and as long as that gives
-// the same result again, the lookup's answer still holds; see sql/src/catalog/recent-definitions.ts.
+// A lookup in the catalog costs about as much as a point read. A sentinel runs just before it, and as long as that
+// gives the same result again, the lookup's answer still holds; see sql/src/catalog/recent-definitions.ts.
 
 import { hash } from 'node:crypto';
 import {
@@ -10,7 +10,7 @@ import {
   planRecentRelationsQuery,
   RECENT_FUNCTIONS_SQL,
 } from '@understudy/sql';
-import type { BackendConnection } from '../backend/connection.ts';
+import { type BackendConnection, READ_COMMITTED_SQL } from '../backend/connection.ts';
 import { InternalStatement } from '../backend/internal-statement.ts';
 import type { ResponseHandler, Rows } from '../backend/pending-responses.ts';
 
@@ -18,6 +18,9 @@ import type { ResponseHandler, Rows } from '../backend/pending-responses.ts';
 const MAX_SENTINELS = 200;
 /** A sentinel that never holds, as between clients with different search paths, is left out this many times. */
 const RESTING_RUNS = 50;
+
+/** The backend's default isolation level, or null if that is unknown. */
+export type DefaultIsolation = string | null;
 
 interface Sentinel {
   readonly name: string;
@@ -41,6 +44,7 @@ export interface DefinitionRound {
   readonly hasListedFunctions: boolean;
 }
 
+const SET_READ_COMMITTED = new InternalStatement('read_committed', READ_COMMITTED_SQL);
 const FUNCTION_SENTINEL = new InternalStatement('sentinel', FUNCTION_SENTINEL_SQL);
 const RECENT_FUNCTIONS = new InternalStatement('functions', RECENT_FUNCTIONS_SQL);
 const lookups = new Map<string, InternalStatement>();
@@ -62,19 +66,31 @@ export class DefinitionQueries {
   }
 
   /** Queues the queries, without a Sync. The lookups return the definitions' transactions from `xmin` on. */
-  send(all: readonly DefinitionNames[], xmin: number, onError: ResponseHandler['onError']): DefinitionRound {
+  send(
+    all: readonly DefinitionNames[],
+    xmin: number,
+    isolation: DefaultIsolation,
+    onError: ResponseHandler['onError'],
+  ): DefinitionRound {
     const connection = this.#connection;
     const round: DefinitionRound = { xids: [], stamps: [], watches: [], hasListedFunctions: !this.#knowsFunctions };
     const forStamps = { isInternal: true, isBackground: true, rows: round.stamps, onError } as const;
     const unwatched: DefinitionNames[] = [];
+    const statements: InternalStatement[] = [];
+    let startsWatch = round.hasListedFunctions;
     for (const names of all) {
       const sentinel = names.sentinelSql === null ? null : sentinels.getOrInsertComputed(names, createSentinel);
       const watch = sentinel && this.#findWatch(sentinel);
       if (watch === null || watch.stamp === null) unwatched.push(names);
       if (watch === null) continue;
       round.watches.push([watch, watch.stamp]);
-      sentinel!.statement.send(connection, forStamps);
+      statements.push(sentinel!.statement);
+      startsWatch ||= watch.stamp === null;
     }
+    // A lookup's snapshot must be later than its sentinel. One that is serializable and read-only might have to wait.
+    const mayWait = isolation === 'serializable' && connection.parameters.get('default_transaction_read_only') === 'on';
+    if (mayWait || (startsWatch && isolation !== 'read committed')) SET_READ_COMMITTED.send(connection, forStamps);
+    for (const statement of statements) statement.send(connection, forStamps);
     if (round.watches.length === 0) FUNCTION_SENTINEL.send(connection, forStamps);
     const forXids = { ...forStamps, rows: round.xids };
     if (round.hasListedFunctions) RECENT_FUNCTIONS.send(connection, forXids, String(xmin));
@@ -93,8 +109,8 @@ export class DefinitionQueries {
   }
 
   /**
-   * Call this if the round's lookups have found nothing new. Returns false if a sentinel shows that a lookup was wrongly
-   * left out. The next round then includes it.
+   * Call this if the round's lookups have found nothing new. Returns false if a sentinel shows that a lookup was
+   * wrongly left out. The next round then includes it.
    */
   conclude({ stamps, watches, hasListedFunctions }: DefinitionRound): boolean {
     if (hasListedFunctions) this.#knowsFunctions = true;

@@ -17,7 +17,9 @@ import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { auditCustomSettings, auditEverything, queryPins, readBackSettings } from './read-back.ts';
 import { type SchemaChangeTracker } from './schema-changes.ts';
 
-type Components = SessionComponents<'context' | 'catalog' | 'state' | 'backends' | 'classifier' | 'inFlight' | 'queue'>;
+type Components = SessionComponents<
+  'context' | 'catalog' | 'state' | 'backends' | 'classifier' | 'client' | 'inFlight' | 'queue'
+>;
 
 /** A session that awaits the catalog checks it after each poll, or after this time. */
 const CATALOG_REVIEW_MS = 200;
@@ -162,17 +164,27 @@ export class SessionAuditor {
       this.schemaChanges.unconfirmed
     )
       this.#blockOnAudit(this.#auditPrimary(primary));
-    else if (getDefinitionCheck(primary).isDue)
-      this.#blockOnAudit(
-        this.#checkPrimary(primary).then(isSame => (isSame ? undefined : this.#auditPrimary(primary))),
-      );
+    else if (getDefinitionCheck(primary).isDue) this.#blockOnAudit(this.#checkAndAnswer(primary));
+  }
+
+  /** The response waits for the check. A client that acts on it could otherwise find the connection still in use. */
+  async #checkAndAnswer(primary: BackendConnection): Promise<void> {
+    const { client } = this.#components;
+    client.setHeld(true);
+    const isSame = await this.#checkPrimary(primary);
+    client.setHeld(false);
+    this.#loop.flushClient();
+    if (!isSame) await this.#auditPrimary(primary);
   }
 
   /** Returns the requests that may have run definitions which the router did not know; see definition-check.ts. */
   async #checkDefinitions(connection: BackendConnection): Promise<readonly ClientRequest[]> {
     const { state, backends } = this.#components;
-    const isSerializable = state.settings.defaultIsolation === 'serializable';
-    const [verdict, requests] = await getDefinitionCheck(connection).finish(isSerializable);
+    const { defaultIsolation } = state.settings;
+    const [verdict, requests] = await getDefinitionCheck(connection).finish(
+      defaultIsolation,
+      connection.role === 'replica',
+    );
     if (verdict === 'unanswered' || (verdict === 'changed' && connection.role === 'replica'))
       backends.retire(connection);
     if (verdict !== 'changed') return [];
@@ -202,12 +214,10 @@ export class SessionAuditor {
     if (requests.length === 0) return;
     for (const request of requests) unknown.add(request, 'ordinary');
     let effects = unknown.analyze(classifier, catalog);
-    for (
-      ;
-      effects === null && !catalog.isUnavailable && !this.#loop.ended;
-      effects = unknown.analyze(classifier, catalog)
-    )
+    while (effects === null && !catalog.isUnavailable && !this.#loop.ended) {
       await catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll');
+      effects = unknown.analyze(classifier, catalog);
+    }
     // Without any catalog, the audit has to do.
     const { sideEffects, settingNames } = effects ?? { sideEffects: 'state', settingNames: [] };
     if (sideEffects !== 'nothing' || settingNames.length > 0) {

@@ -128,7 +128,7 @@ export class RequestSender {
     const isLast = newRead === null && this.#components.queue.size <= 1;
     if (isLast && state.awaitingCatalog === null && endsWithoutTransaction(plan, step.statusBefore)) {
       const check = getDefinitionCheck(connection);
-      if (!check.hasOwnChange) check.prefetch(state.settings.defaultIsolation === 'serializable');
+      if (!check.hasOwnChange) check.prefetch(state.settings.defaultIsolation);
     }
     connection.flushSoon();
     return 'dispatched';

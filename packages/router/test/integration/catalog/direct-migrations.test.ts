@@ -242,7 +242,9 @@ test('a client keeps its state if the primary is slow to answer the check', asyn
   const name = (text: string): string => text.replaceAll('§', '_slow');
   await sql(fixture.primary, name(`CREATE TABLE t§ (i int); ${define('NULL')}`));
   const client = await connectClient(fixture);
-  await until('the catalog', () => select(client, name('f§() IS NULL AND NOT EXISTS (TABLE t§) AND pg_is_in_recovery()')));
+  await until('the catalog', () =>
+    select(client, name('f§() IS NULL AND NOT EXISTS (TABLE t§) AND pg_is_in_recovery()')),
+  );
   await client.query('INSERT INTO one SELECT 1 WHERE false');
   const locker = await connectDirectly(fixture);
   await locker.query('BEGIN; LOCK pg_enum');
@@ -250,7 +252,10 @@ test('a client keeps its state if the primary is slow to answer the check', asyn
   await locker.query('LOCK pg_depend');
   const write = client.query(name('INSERT INTO t§ SELECT f§()'));
   const waits = "SELECT FROM pg_locks WHERE relation = 2608 AND waitstart < clock_timestamp() - interval '1.5 s'";
-  await until('the check has waited beyond its limit on a replica', async () => (await locker.query(waits)).rowCount === 1);
+  await until(
+    'the check has waited beyond its limit on a replica',
+    async () => (await locker.query(waits)).rowCount === 1,
+  );
   await locker.end();
   await write;
   expect(await select(client, name("current_setting('app.tenant§', true)"))).toBe('acme');
