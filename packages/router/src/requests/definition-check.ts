@@ -56,6 +56,7 @@ export class DefinitionCheck {
   #verdict: DefinitionVerdict = 'same';
   #finishing: Promise<Conclusion> | null = null;
   #onAnswer: (() => void) | null = null;
+  #listener: ((isSame: boolean) => void) | null = null;
   #requests: ClientRequest[] = [];
   #texts: Set<StatementCacheEntry> | null = null;
 
@@ -142,9 +143,23 @@ export class DefinitionCheck {
   readonly #onPrefetched = (verdict: DefinitionVerdict | 'again'): void => {
     this.#prefetchCount -= 1;
     if (verdict !== 'again' && this.#verdict === 'same') this.#verdict = verdict;
+    if (this.#listener !== null && this.#prefetchCount === 0) this.#notify();
     if (this.#onAnswer !== null) this.#onAnswer();
     else if (!this.isDue) this.#reset();
   };
+
+  /** Tells the listener whether the checks in flight have cleared all requests, and leaves the verdict in place. */
+  whenAnswered(listener: (isSame: boolean) => void): void {
+    this.#notify();
+    this.#listener = listener;
+    if (this.#prefetchCount === 0) this.#notify();
+  }
+
+  #notify(): void {
+    const listener = this.#listener;
+    this.#listener = null;
+    listener?.(!this.isDue);
+  }
 
   /** Returns the verdict on all requests so far, and those requests. No transaction may be open. Never rejects. */
   finish(isolation: DefaultIsolation, hasTimeout: boolean): Promise<Conclusion> {
@@ -153,6 +168,7 @@ export class DefinitionCheck {
     const end = (verdict: DefinitionVerdict): void => {
       if (this.#finishing !== promise) return;
       clearTimeout(timer);
+      this.#notify();
       resolve([verdict, this.#requests]);
       this.#reset();
     };

@@ -136,6 +136,10 @@ const buildRenameLookup = (parameter: number): string =>
       AND relpersistence OPERATOR(pg_catalog.<>) 't'
       AND NOT oid OPERATOR(pg_catalog.=) ANY ((SELECT ${decodeText(`$${parameter}`)})::pg_catalog.oid[]) OFFSET 0) c`;
 
+/** Any change to a schema or an operator invalidates all prepared statements, and so every sentinel. */
+const SCHEMAS_AND_OPERATORS = `SELECT xmin x FROM pg_catalog.pg_namespace WHERE NOT pg_catalog.starts_with(nspname, 'pg_')
+  UNION ALL SELECT xmin FROM pg_catalog.pg_operator WHERE oid OPERATOR(pg_catalog.>=) '${FIRST_NORMAL_OID}'`;
+
 /** The result is hexadecimal, because the backend may have any client encoding. */
 function formatArray(values: readonly string[]): string {
   const elements = [...new Set(values)].map(value => `"${value.replaceAll(/["\\]/g, '\\$&')}"`);
@@ -143,19 +147,21 @@ function formatArray(values: readonly string[]): string {
 }
 
 /**
- * Plans the query for the IDs of the transactions, from `$1` on, that have written a definition of these relations.
- * Returns null if there are no relations.
+ * Plans the query for the IDs of the transactions, from `$1` on, that have written a definition of these relations, a
+ * schema or an operator. The last two are left out without a sentinel, because the query then follows each transaction.
  */
-export function planRecentRelationsQuery(all: readonly DefinitionNames[]): RecentRelationsQuery | null {
+export function planRecentRelationsQuery(all: readonly DefinitionNames[]): RecentRelationsQuery {
   const hasWrites = all.some(each => each.hasWrites);
+  const hasSentinel = all.some(each => each.sentinelSql !== null);
   const lists = LISTS.filter(list => all.some(each => each[list].length > 0));
-  if (lists.length === 0) return null;
   const hasOids = lists[0] === 'relations';
   return {
-    key: `${hasWrites ? 'w' : 'r'}${lists.map(list => LISTS.indexOf(list)).join('')}`,
+    key: `${hasWrites ? 'w' : 'r'}${hasSentinel ? 's' : ''}${lists.map(list => LISTS.indexOf(list)).join('')}`,
     buildSql: () => {
       const lookups = lists.map((list, i) => buildLookup(list, i + 2, hasWrites));
-      return selectRecent([...lookups, ...(hasOids ? [buildRenameLookup(lists.length + 2)] : [])].join(' UNION ALL '));
+      if (hasOids) lookups.push(buildRenameLookup(lists.length + 2));
+      if (hasSentinel) lookups.push(SCHEMAS_AND_OPERATORS);
+      return selectRecent(lookups.join(' UNION ALL '));
     },
     parameters: [...lists, ...(hasOids ? (['oids'] as const) : [])].map(list =>
       formatArray(all.flatMap(each => each[list])),

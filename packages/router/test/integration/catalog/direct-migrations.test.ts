@@ -131,6 +131,18 @@ const CASES: Readonly<Record<string, Case>> = {
     migration: 'ALTER TABLE t§ RENAME TO old§; ALTER TABLE next§ RENAME TO t§',
     statement: INSERT,
   },
+  'an older schema takes the name': {
+    before: `CREATE SCHEMA api§; CREATE FUNCTION api§.g() RETURNS text RETURN '';
+      CREATE SCHEMA next§; CREATE FUNCTION next§.g() RETURNS text RETURN ${SET}`,
+    migration: 'ALTER SCHEMA api§ RENAME TO old§; ALTER SCHEMA next§ RENAME TO api§',
+    statement: 'SELECT api§.g()',
+  },
+  'an operator gets an older function': {
+    before: `CREATE TYPE e§ AS ENUM ('a'); ALTER TABLE t§ ADD e e§ DEFAULT 'a';
+      CREATE FUNCTION same§(e§, e§) RETURNS bool RETURN ${SET} <> ''`,
+    migration: 'CREATE OPERATOR = (LEFTARG = e§, RIGHTARG = e§, FUNCTION = same§)',
+    statement: 'SELECT e = e FROM t§',
+  },
   'a view hides a table': {
     before: 'CREATE SCHEMA s§',
     migration: `CREATE VIEW s§.t§ AS SELECT * FROM public.t§ WHERE ${SET} <> ''`,
@@ -259,4 +271,32 @@ test('a client keeps its state if the primary is slow to answer the check', asyn
   await locker.end();
   await write;
   expect(await select(client, name("current_setting('app.tenant§', true)"))).toBe('acme');
+});
+
+test('a backend that has no room for another sentinel still notices a change', async () => {
+  const tables = Array.from({ length: 201 }, (_, i) => `many_${i}`);
+  await sql(fixture.primary, tables.map(table => `CREATE TABLE ${table} (v text)`).join(';'));
+  const proxy = await startExtraProxy(fixture, { poolSize: 1 });
+  const [own, other] = [await connectClient(proxy), await connectClient(proxy)];
+  await until('the catalog', () => select(own, 'NOT EXISTS (TABLE many_200) AND pg_is_in_recovery()'));
+  for (const table of tables) await own.query(`INSERT INTO ${table} DEFAULT VALUES`);
+  const locker = await connectDirectly(fixture);
+  await locker.query('BEGIN; LOCK pg_enum');
+  await sql(fixture.primary, `ALTER TABLE many_200 ALTER v SET DEFAULT ${SET.replace('§', '')}`);
+  await own.query('INSERT INTO many_200 DEFAULT VALUES').finally(() => locker.end());
+  const tenant = "nullif(current_setting('app.tenant', true), '')";
+  expect([await select(other, tenant), await select(own, tenant)]).toEqual([null, 'acme']);
+});
+
+test('each client that has joined a shared read gets the setting that a migration makes it leave', async () => {
+  const name = (text: string): string => text.replaceAll('§', '_shared');
+  await sql(fixture.primary, name(define('NULL', STABLE)));
+  const proxy = await startExtraProxy(fixture, {});
+  const clients = await Promise.all(Array.from({ length: 8 }, () => connectClient(proxy)));
+  const selectAll = (text: string) => Promise.all(clients.map(client => select(client, name(text))));
+  const read = '(f§(), (SELECT count(*) FROM generate_series(1, 200000)))';
+  await until('a read is shared', async () => (await selectAll(read)) && proxy.proxy.stats().sharedReads);
+  await sql(fixture.primary, name(define(`PERFORM ${SET}`, STABLE)));
+  await selectAll(read);
+  expect(await selectAll("current_setting('app.tenant§', true)")).toEqual(Array(8).fill('acme'));
 });
