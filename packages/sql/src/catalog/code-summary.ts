@@ -10,7 +10,6 @@ export interface CodeSummary {
   /** The `EffectFlag`s of the other objects, to which a view, a trigger or a SECURITY DEFINER function may lead. */
   readonly otherFlags: number;
   readonly customSettingNames: ReadonlySet<string>;
-  readonly resetSettingNames: ReadonlySet<string>;
 }
 
 /**
@@ -18,7 +17,7 @@ export interface CodeSummary {
  * @param getOwnFlags Returns the `EffectFlag`s of an object without those of its dependencies.
  */
 export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (id: string) => number): CodeSummary {
-  const [customSettingNames, resetSettingNames] = [new Set<string>(), new Set<string>()];
+  const customSettingNames = new Set<string>();
   let [searchableFlags, otherFlags, temporaryFlags] = [0, 0, 0];
   const add = (id: string, flags: number): void => {
     if ((flags & ~searchableFlags) === 0) return;
@@ -31,7 +30,6 @@ export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (i
     add(id, getOwnFlags(id));
     for (const name of analysis?.customSettingNames ?? []) customSettingNames.add(name);
     for (const name of analysis ? listSettingsOfHelperCalls(index, analysis) : []) customSettingNames.add(name);
-    for (const name of analysis?.resetSettingNames ?? []) resetSettingNames.add(name);
   }
   for (const [name, callers] of index.builtinCallers) {
     const { flags } = getBuiltinEffects(name);
@@ -41,7 +39,7 @@ export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (i
   for (const id of index.globalEdgeSources)
     for (const to of index.getDependencies(id)) if (to.startsWith('b')) add(id, getOwnFlags(to));
   if (temporaryFlags & ~(searchableFlags | otherFlags) && usesTemporaryObject(index)) otherFlags |= temporaryFlags;
-  return { searchableFlags, otherFlags, customSettingNames, resetSettingNames };
+  return { searchableFlags, otherFlags, customSettingNames };
 }
 
 /** Returns the custom settings that a function sets through setting helpers; see setting-helpers.ts. */
