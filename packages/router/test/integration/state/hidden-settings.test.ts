@@ -256,9 +256,11 @@ describe('a custom setting whose name is only in a table', () => {
     "SELECT run('DO $$ BEGIN SET app.stored = 7; END $$')",
   ])('stays with its client: %s', async text => {
     const [client, other] = [await connectToOwn(), await connectToOwn()];
-    const read = "/* understudy:primary */ SELECT nullif(current_setting('app.stored', true), '')";
+    const read = "SELECT nullif(current_setting('app.stored', true), '') FROM one";
     await client.query(text);
-    expect([await queryValue(other, read), await queryValue(client, read)]).toEqual([null, '7']);
+    // Unless the client is pinned, this read leaves the backend that has the setting.
+    expect(await queryValue(client, read)).toBe('7');
+    expect(await queryValue(other, `/* understudy:primary */ ${read}`)).toBeNull();
     await Promise.all([client.end(), other.end()]);
   });
 });
