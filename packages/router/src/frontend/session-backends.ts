@@ -23,6 +23,8 @@ export class SessionBackends {
   readonly user: PoolUser;
   /** Until `useStartupSettings` is called, the connections log in without the client's settings. */
   #login: SessionLogin;
+  /** The login of the connection to the primary that the session has checked out last. */
+  #lastPrimaryLogin: PoolUser | null = null;
   primary: BackendConnection | null = null;
   replica: BackendConnection | null = null;
   /** The connection on which `EarlyBegin` has begun the transaction, until a request needs the primary. */
@@ -53,6 +55,7 @@ export class SessionBackends {
   /** Has all further connections log in with the settings that change results. Call it before the first request. */
   useStartupSettings(settings: SettingValueMap): void {
     this.#login = new SessionLogin(this.user, settings);
+    this.#lastPrimaryLogin = null;
   }
 
   /** True if the session's connections are not those of the clients without startup settings. */
@@ -71,6 +74,7 @@ export class SessionBackends {
   logInWithApplicationName(): void {
     this.forEach(connection => this.release(connection));
     this.#login.addApplicationName();
+    this.#lastPrimaryLogin = null;
   }
 
   /** Calls `action` for each checked-out connection. */
@@ -88,10 +92,21 @@ export class SessionBackends {
     criteria: CheckoutCriteria,
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === role) return null;
-    const pool = this.#context.pools.getPool(server, role, term, this.#login.getUser());
-    if (role === 'replica') this.#context.lanes.releaseLittleUsedLane(pool);
+    const { pools, lanes } = this.#context;
+    const login = this.#login.getUser();
+    if (role === 'primary' && this.#lastPrimaryLogin !== null && this.#lastPrimaryLogin !== login) {
+      // A default has changed. The connection with the session's sequence values is older, and so has the old default.
+      const accepts: CheckoutCriteria['accepts'] = each =>
+        each.leftovers.sequenceOwner === this && criteria.accepts?.(each) !== false;
+      const own = pools.getPool(server, role, term, this.#lastPrimaryLogin).tryAcquire({ ...criteria, accepts });
+      if (own !== null) return this.attach(own);
+    }
+    const pool = pools.getPool(server, role, term, login);
+    if (role === 'replica') lanes.releaseLittleUsedLane(pool);
     const connection = pool.tryAcquire(criteria);
-    return connection === null ? null : this.attach(connection);
+    if (connection === null) return null;
+    if (role === 'primary') this.#lastPrimaryLogin = login;
+    return this.attach(connection);
   }
 
   /**
@@ -113,7 +128,10 @@ export class SessionBackends {
     try {
       const connection = await checkout.connection;
       const isUsable = !this.hasEnded && !connection.isLost;
-      if (isUsable && login === this.#login.getUser()) return this.attach(connection);
+      if (isUsable && login === this.#login.getUser()) {
+        if (role === 'primary') this.#lastPrimaryLogin = login;
+        return this.attach(connection);
+      }
       this.#context.pools.release(connection);
       if (!isUsable) throw new Error('the session has ended, or the connection was lost');
       // The new connection has shown that a default has changed, so a RESET on it would return to the new one.
