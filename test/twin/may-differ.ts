@@ -436,6 +436,16 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A custom setting that only untraced code names',
+    how: 'It is lost when its client changes connections, and never reaches another client. The router [does not trace](pooling.md#settings-in-dynamic-sql) SQL that an extension or a function in another language executes, a keyword that code assembles from several variables, or a text column that is newer than a numeric one of the same name.',
+    why: 'PostgreSQL does not list custom settings, and a pin for each call of such code would cost a backend for each client.',
+    silent: {
+      harms: 'A PL/Python function that runs a stored command, which sets a tenant.',
+      remedy: "`proxy.poolMode: session` with `understudy.route = 'primary'`",
+    },
+    allows: null,
+  },
+  {
     what: 'Custom settings with computed names',
     how: "If `set_config` with a computed name sets a custom setting (one with a dot in its name) for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
