@@ -187,7 +187,9 @@ function findResults(query: Items): Items[] | null {
   if (start === 0) return null;
   if (is(query[start], 'distinct')) start += 1;
   if (is(query[start], 'into')) [, start] = readTargets(query, start + 1);
-  return splitList(untilClause(query.slice(start)));
+  const results = splitList(untilClause(query.slice(start)));
+  // A column with a name such as `begin` cuts the statement short.
+  return results.length > 0 && results.every(result => result.length > 0) ? results : null;
 }
 
 /** Returns true if the two literals spell a keyword that neither shows. */

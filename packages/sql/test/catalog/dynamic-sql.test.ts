@@ -65,6 +65,8 @@ test.each([
   "if n = 1 then c = new.x; end if; execute case when n = 1 then 'select 1' else c end;",
   "select 'x' into c union select command from t; execute c;",
   'for r in select command as id from t loop execute r.id; end loop;',
+  'for r in select id, begin, command from t loop execute r.command; end loop;',
+  'for r in select begin, command from t loop execute r.command; end loop;',
   'execute build();',
   "execute current_setting('app.query');",
   "execute chr(83) || 'et a.b = 1';",
@@ -86,6 +88,9 @@ test.each([
   "for r in select format('analyze %I', x) as cmd, y from t loop execute r.cmd; end loop;",
   "select string_agg(quote_ident(x), ', ' order by y) into c from t; execute 'select ' || c;",
   "insert into t values ('Reset seed'); execute 'select $1' using new.x;",
+  'for r in select id, begin from t loop end loop;',
+  'select into r id, loop from t;',
+  'select 1, into n;',
   "raise 'set a.b = 1 first';",
   "perform set_config('search_path', 'public', true);",
 ])('%s sets nothing', body => {
