@@ -57,7 +57,7 @@ const HARMLESS_FUNCTIONS = toSet(`quote_ident quote_literal quote_nullable forma
 const FIRST_ARGUMENT_FUNCTIONS = toSet('lower upper btrim ltrim rtrim trim left nullif unnest array_agg min max');
 /** These return their arguments in any order. */
 const MIXING_FUNCTIONS = toSet(
-  'coalesce replace concat_ws array_to_string string_agg array_append array_prepend array_cat',
+  'coalesce replace concat_ws array_to_string string_agg array_append array_prepend array_cat lpad rpad',
 );
 const HARMLESS_WORDS =
   toSet(`null true false found current_date current_timestamp tg_name tg_when tg_level tg_op tg_relid
@@ -382,6 +382,13 @@ class FlowTracer {
       !term.some(item => is(item, '->>', '#>>', '.'))
     )
       return NOTHING;
+    // With other types, as in `jsonb - text`, the result is made of the operands.
+    const operands = split(term, item => is(item, '+', '-', '*', '/', '%'));
+    if (operands.length > 1 && operands.at(-1)!.length > 0)
+      return operands
+        .filter(each => each.length > 0)
+        .map(each => this.#evaluateTerm(each))
+        .reduce(either);
     const casts = split(term, item => is(item, ':')).filter(part => part.length > 0);
     const [operand = [], ...types] = casts;
     if (!types.every(type => type.every(item => isName(item) || item.kind === 'group' || is(item, '.'))))
