@@ -430,17 +430,11 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: '`application_name` after code has reset it',
-    how: "If the router cannot see that reset before the transaction's first write, or the client is pinned, the name may be the server's default for the rest of that transaction.",
-    why: 'Connections [log in without that name](pooling.md#startup-settings), or each process would need a pool of its own.',
-    allows: null,
-  },
-  {
-    what: 'A custom setting that only untraced code names',
-    how: 'It is lost when its client changes connections, and never reaches another client. The router [does not trace](pooling.md#settings-in-dynamic-sql) SQL that an extension or a function in another language executes, a keyword that code assembles from several variables, or a text column that is newer than a numeric one of the same name.',
-    why: 'PostgreSQL does not list custom settings, and a pin for each call of such code would cost a backend for each client.',
+    what: 'A reset or a custom setting that no text shows',
+    how: 'The router misses a few [resets of a startup setting](pooling.md#startup-settings), after which the rest of the transaction sees the default. A custom setting whose name is in [no literal or parameter](pooling.md#settings-in-dynamic-sql) is lost when its client changes connections; it never reaches another client.',
+    why: 'PostgreSQL reports no reset, and does not list custom settings.',
     silent: {
-      harms: 'A PL/Python function that runs a stored command, which sets a tenant.',
+      harms: 'A deferred trigger that resets the search path, or a stored query that sets a tenant.',
       remedy: "`proxy.poolMode: session` with `understudy.route = 'primary'`",
     },
     allows: null,
@@ -594,7 +588,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'How writes appear on the server',
-    how: "A session's `query` in `pg_stat_activity` may show the router's query for the transaction ID. A single write sent as plain text appears as `bind` and `execute` in the server log.",
+    how: "A session's `query` in `pg_stat_activity` may show the router's query for the transaction ID. A single write sent as plain text appears as `bind` and `execute` in the server log. A plain-text statement that may [reset a startup setting](pooling.md#startup-settings) has the router's check appended, also in `current_query()`.",
     why: 'This is the only way to determine the outcome of a commit when the server is lost.',
     allows: null,
   },

@@ -32,9 +32,7 @@ const BATCHES = Array.from({ length: Math.ceil(SCRIPTS_OF_TIER.length / BATCH_SI
 }));
 /** Each of these files costs a new database on four servers, and a new catalog in the router. */
 const ISOLATED_FILES_OF_TIER = byTier({
-  quick: ISOLATED_SCRIPT_FILES.filter(file =>
-    ['after-ddl', 'cursors', 'dynamic-sql', 'plans'].includes(basename(file, '.txt')),
-  ),
+  quick: ISOLATED_SCRIPT_FILES.filter(file => ['after-ddl', 'cursors', 'plans'].includes(basename(file, '.txt'))),
   full: ISOLATED_SCRIPT_FILES,
 });
 

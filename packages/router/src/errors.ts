@@ -234,6 +234,22 @@ export const transactionLostError = (reason: string): RouterFailure =>
     `It could not continue because ${reason}.`,
     'Run the transaction again.',
   );
+/** See hidden-resets.ts. */
+export const hiddenResetError = (): RouterFailure =>
+  new RouterFailure({
+    severity: 'ERROR',
+    code: '40001',
+    message: 'could not return a setting to the value from the connection string',
+    detail: 'The statement has reset it on a connection that logged in without that value.',
+    hint: 'Run the transaction again.',
+  });
+/** A pinned session cannot move to a connection that logs in with its startup settings, so no retry would succeed. */
+export const hiddenResetWhilePinnedError = (): RouterFailure =>
+  fatal(
+    '55000',
+    'terminating connection because a setting could not return to the value from the connection string',
+    'The transaction is rolled back. Connect again and repeat it.',
+  );
 /** No connection was lost, so the client may go on as after any serialization failure. */
 export const replicaReadConflictError = (reason: string): RouterFailure =>
   new RouterFailure({

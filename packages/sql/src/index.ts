@@ -19,7 +19,7 @@ export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
-export { findNamesInText, listMentionedSettings, toPattern, UNNAMED_SETTING } from './catalog/dynamic-sql.ts';
+export { listMentionedSettings, listSettingsInLiterals, UNNAMED_SETTING } from './catalog/dynamic-sql.ts';
 export { ANY_SETTING, COMMIT_SETTINGS } from './catalog/function-source.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { PREFER_SCANS_SQL } from './catalog/queries.ts';
@@ -27,7 +27,6 @@ export { PREPARE_CATALOG_POLLS_SQL, READ_CATALOG_ACTIVITY_SQL, readCatalogChange
 export * from './catalog/recent-definitions.ts';
 export { mayChangeSearchPath } from './catalog/search-path.ts';
 export { type FirstArgument, forEachFirstArgument } from './catalog/setting-helpers.ts';
-export { traceTexts, UNSEEN } from './catalog/text-flow.ts';
 export * from './classify/classifier.ts';
 export * from './classify/script-resets.ts';
 export * from './classify/segmented-cache.ts';

@@ -126,7 +126,6 @@ export interface ReclaimableSession {
 
 /** The pool that a connection belongs to. */
 export interface BackendConnectionPool {
-  readonly key: { readonly user: { readonly startupParameters: ReadonlyMap<string, string> } };
   /** Number of checked-out connections. */
   readonly busyCount: number;
   /**

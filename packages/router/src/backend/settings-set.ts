@@ -54,10 +54,12 @@ export class SettingValueMap {
    * Like `signature`, but covers only the search path and the role, because the path can refer to the role's schema.
    */
   readonly searchPathKey: string;
+  readonly hasRoleOrCustomSetting: boolean;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
+    this.hasRoleOrCustomSetting = [...values.keys()].some(name => name === 'role' || name.includes('.'));
 
     this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
@@ -99,31 +101,6 @@ function computeSignature(entries: readonly (readonly [string, string])[]): stri
   if (entries.length === 0) return '';
   const text = JSON.stringify([...entries].sort(([a], [b]) => (a < b ? -1 : 1)));
   return text.length > MAX_SIGNATURE_LENGTH ? createHash('sha256').update(text).digest('base64') : text;
-}
-
-/**
- * Patterns for the two parts of DateStyle, the output format and the field order (see check_datestyle in variable.c).
- * `German` matches both, because that format implies an order.
- */
-const DATESTYLE_PARTS = [
-  /\b(?:iso|sql|postgres|german|default)/i,
-  /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
-] as const;
-
-/**
- * Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives
- * only the output format or only the field order, the other part comes from the default.
- */
-export function mergeWithDefaults(defaults: SettingValueMap, overrides: SettingValueMap): SettingValueMap {
-  const values = new Map([...defaults.values, ...overrides.values]);
-  const style = overrides.values.get('datestyle');
-  const defaultParts = defaults.values.get('datestyle')?.split(', ');
-  if (style && defaultParts)
-    values.set(
-      'datestyle',
-      [style, ...defaultParts.filter((_, i) => DATESTYLE_PARTS[i]?.test(style) === false)].join(', '),
-    );
-  return SettingValueMap.of(values);
 }
 
 /** True if changing this setting can change how names are resolved. */

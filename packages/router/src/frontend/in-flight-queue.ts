@@ -25,13 +25,14 @@ import {
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
 import { sameBytes } from '../backend/statement-description.ts';
-import { commitNotReplicatedError, queryCanceledError, RouterFailure } from '../errors.ts';
+import { commitNotReplicatedError, hiddenResetError, queryCanceledError, RouterFailure } from '../errors.ts';
 import { addErrorToDigest, ResponseDigest } from '../replay/response-digest.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { addConsoleHint, UNDEFINED_OBJECT } from '../requests/console-hints.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
+import { hasFailedResetCheck } from '../state/hidden-resets.ts';
 import {
   EXPORT_BYTES,
   hasFailedInParseAnalysis,
@@ -100,6 +101,8 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
+  /** A request has failed the check of hidden-resets.ts. */
+  onHiddenReset(): void;
   /** The COMMIT of a transaction block has an unknown outcome; see `RouterFailure.isOutcomeUnknown`. */
   onCommitInDoubt(failure: RouterFailure): void;
   /** See `RequestReader.endFlushedPart`. */
@@ -287,7 +290,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
     if (fields.code === QUERY_CANCELED && this.size === 1 && this.#onInterrupted !== null) return this.#onInterrupted();
-    const mayRetry = entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts;
+    entry.hasHiddenReset = hasFailedResetCheck(entry.request, fields);
+    if (entry.hasHiddenReset) this.#observer.onHiddenReset();
+    const mayRetry =
+      entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts && !entry.hasHiddenReset;
     if (entry.connection.role === 'replica' && mayRetry) {
       const outcome = this.#observer.onReplicaRefusal(entry, fields);
       if (outcome !== null) return this.markForRetry(outcome);
@@ -328,7 +334,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
         : fields.code === UNDEFINED_OBJECT
           ? addConsoleHint(fields, entry.request)
           : restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
-    if (rewritten === null) this.#client.addRange(chunk, start, end);
+    if (entry.hasHiddenReset) this.#client.add(hiddenResetError().toErrorResponse());
+    else if (rewritten === null) this.#client.addRange(chunk, start, end);
     else this.#client.add(rewritten);
   }
 

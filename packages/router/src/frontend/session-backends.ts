@@ -7,8 +7,7 @@ import { CLEANUP_TIMEOUT_MS, resetConnection } from '../backend/reset-connection
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { BackendPool, type CheckoutCriteria, type PendingCheckout } from '../pool/pool.ts';
-import type { PoolUser } from '../pool/pool-users.ts';
-import { SessionLogin } from '../pool/session-login.ts';
+import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
 import { getDefinitionCheck } from '../requests/definition-check.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionContext } from './session-context.ts';
@@ -21,10 +20,16 @@ export class SessionBackends {
   readonly #context: SessionContext;
   readonly #owner: BackendConnectionOwner;
   readonly user: PoolUser;
-  /** Until `useStartupSettings` is called, the connections log in without the client's settings. */
-  #login: SessionLogin;
-  /** The login of the connection to the primary that the session has checked out last. */
-  #lastPrimaryLogin: PoolUser | null = null;
+  /**
+   * The credentials and login settings with which the session's connections log in. The same as `user` until {@link
+   * switchLoginSettings} is called.
+   */
+  #loginUser: PoolUser;
+  /**
+   * The settings that the session's connections pass to the server at login, taken from the client's startup message.
+   * Null if the session uses the ordinary shared connections, which log in without client settings.
+   */
+  #loginSettings: SettingValueMap | null = null;
   primary: BackendConnection | null = null;
   replica: BackendConnection | null = null;
   /** The connection on which `EarlyBegin` has begun the transaction, until a request needs the primary. */
@@ -48,33 +53,27 @@ export class SessionBackends {
     this.#context = context;
     this.#owner = owner;
     this.user = user;
-    this.#login = new SessionLogin(user, null);
+    this.#loginUser = user;
     user.clientCount += 1;
   }
 
-  /** Has all further connections log in with the settings that change results. Call it before the first request. */
-  useStartupSettings(settings: SettingValueMap): void {
-    this.#login = new SessionLogin(this.user, settings);
-    this.#lastPrimaryLogin = null;
-  }
-
-  /** True if the session's connections are not those of the clients without startup settings. */
-  get hasOwnLogin(): boolean {
-    return this.#login.getUser() !== this.user;
-  }
-
-  get logsInWithApplicationName(): boolean {
-    return this.#login.hasApplicationName;
+  /**
+   * Returns true if the session's connections log in with exactly these settings. The session's startup settings can
+   * come to differ from those used at login, because the router adds the old value to them when a role or database
+   * default changes on the server.
+   */
+  usesLoginSettings(settings: SettingValueMap): boolean {
+    return this.#loginSettings?.equals(settings) === true;
   }
 
   /**
-   * Has all further connections log in with the client's `application_name` too. The current connections go back to
-   * their pools, so the caller must ensure that they hold no session state.
+   * Switches to connections that log in with these settings. The current connections go back to their pools, so the
+   * caller must ensure that they hold no session state.
    */
-  logInWithApplicationName(): void {
+  switchLoginSettings(settings: SettingValueMap): void {
     this.forEach(connection => this.release(connection));
-    this.#login.addApplicationName();
-    this.#lastPrimaryLogin = null;
+    this.#loginUser = derivePoolUserWithSettings(this.user, settings.values);
+    this.#loginSettings = settings;
   }
 
   /** Calls `action` for each checked-out connection. */
@@ -92,21 +91,10 @@ export class SessionBackends {
     criteria: CheckoutCriteria,
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === role) return null;
-    const { pools, lanes } = this.#context;
-    const login = this.#login.getUser();
-    if (role === 'primary' && this.#lastPrimaryLogin !== null && this.#lastPrimaryLogin !== login) {
-      // A default has changed. The connection with the session's sequence values is older, and so has the old default.
-      const accepts: CheckoutCriteria['accepts'] = each =>
-        each.leftovers.sequenceOwner === this && criteria.accepts?.(each) !== false;
-      const own = pools.getPool(server, role, term, this.#lastPrimaryLogin).tryAcquire({ ...criteria, accepts });
-      if (own !== null) return this.attach(own);
-    }
-    const pool = pools.getPool(server, role, term, login);
-    if (role === 'replica') lanes.releaseLittleUsedLane(pool);
+    const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
+    if (role === 'replica') this.#context.lanes.releaseLittleUsedLane(pool);
     const connection = pool.tryAcquire(criteria);
-    if (connection === null) return null;
-    if (role === 'primary') this.#lastPrimaryLogin = login;
-    return this.attach(connection);
+    return connection === null ? null : this.attach(connection);
   }
 
   /**
@@ -118,8 +106,7 @@ export class SessionBackends {
     term: number,
     criteria: CheckoutCriteria = {},
   ): Promise<BackendConnection> {
-    const login = this.#login.getUser();
-    const pool = this.#context.pools.getPool(server, role, term, login);
+    const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
     const checkout = pool.acquire(
       this.#roleNeedingNewConnection === role ? { ...criteria, accepts: () => false } : criteria,
     );
@@ -127,15 +114,9 @@ export class SessionBackends {
     this.#pendingRole = role;
     try {
       const connection = await checkout.connection;
-      const isUsable = !this.hasEnded && !connection.isLost;
-      if (isUsable && login === this.#login.getUser()) {
-        if (role === 'primary') this.#lastPrimaryLogin = login;
-        return this.attach(connection);
-      }
+      if (!this.hasEnded && !connection.isLost) return this.attach(connection);
       this.#context.pools.release(connection);
-      if (!isUsable) throw new Error('the session has ended, or the connection was lost');
-      // The new connection has shown that a default has changed, so a RESET on it would return to the new one.
-      return await this.acquire(server, role, term, criteria);
+      throw new Error('the session has ended, or the connection was lost');
     } finally {
       if (this.#pendingCheckout === checkout) this.#pendingCheckout = null;
     }
@@ -145,7 +126,7 @@ export class SessionBackends {
   getPrimaryPool(): BackendPool | null {
     const { primary, term } = this.#context.topologyTracker.topology;
     return primary.kind === 'open'
-      ? this.#context.pools.getPool(primary.server, 'primary', term, this.#login.getUser())
+      ? this.#context.pools.getPool(primary.server, 'primary', term, this.#loginUser)
       : null;
   }
 

@@ -49,8 +49,6 @@ export interface LaneTarget extends PoolKey {
   readonly listener: MultiplexedReadListener;
   readonly profile: LaneProfile;
   readonly sendContext: SendContext;
-  /** True if the session's own connections log in with its settings, so that the alternative may be a new backend. */
-  readonly hasOwnLogin: boolean;
 }
 
 /** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
@@ -200,23 +198,21 @@ export class MultiplexedLaneManager {
 
   /**
    * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
-   * pool cannot spare a connection. A session with its own login then still gets a lane, which goes back to the pool as
-   * soon as it is empty.
+   * pool cannot spare a connection.
    */
-  #startOpeningLane(group: LaneGroup, { server, term, sendContext, hasOwnLogin }: LaneTarget): void {
+  #startOpeningLane(group: LaneGroup, { server, term, sendContext }: LaneTarget): void {
     const { role, user, profile } = group;
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
     this.releaseLittleUsedLane(pool);
-    const isBorrowed = !pool.canSpareForLane;
-    if (isBorrowed && (!hasOwnLogin || group.lanes.length > 0)) return;
+    if (!pool.canSpareForLane) return;
     const catalog = sendContext.catalogLookup.snapshot;
     const checkout = pool.acquire(getLaneCriteria(role, profile, catalog));
     const result = checkout.connection
       .then(async (connection): Promise<MultiplexedLaneOpenResult> => {
         await prepareLaneConnection(connection, profile, catalog);
         if (connection.isLost) return 'failed';
-        group.lanes.push(this.#createLane(connection, group, sendContext, isBorrowed));
+        group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';
       })
       // If the lane cannot be opened, the waiting reads fall back to dedicated connections. The error can be dropped
@@ -230,15 +226,10 @@ export class MultiplexedLaneManager {
     group.opening = { checkout, result };
   }
 
-  #createLane(
-    connection: BackendConnection,
-    group: LaneGroup,
-    sendContext: SendContext,
-    isBorrowed: boolean,
-  ): MultiplexedLane {
+  #createLane(connection: BackendConnection, group: LaneGroup, sendContext: SendContext): MultiplexedLane {
     const drop = (lane: MultiplexedLane): void => this.#drop(lane, group);
     const onEmpty = (lane: MultiplexedLane): void => {
-      if (!isBorrowed && !lane.isClosing && !connection.pool?.lanesMustReleaseConnection) return;
+      if (!lane.isClosing && !connection.pool?.lanesMustReleaseConnection) return;
       // The client of the last read may already have taken the connection for its next request.
       if (!group.lanes.includes(lane)) return;
       drop(lane);

@@ -1,6 +1,6 @@
 // Adds the router's own commands between a client's statements, in the same transaction. The router uses these internal
-// commands to restore the client's startup settings after a RESET. The client sees no response to an internal command
-// unless the command fails.
+// commands to restore the client's startup settings after a RESET, and to check them after code. The client sees no
+// response to an internal command unless the command fails.
 
 import { findStatementEnds, type Statement } from '@understudy/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
@@ -77,6 +77,8 @@ export function sendQueryWithInternalCommands(
   const rewrite = (frame: Buffer): Buffer | null => {
     if (frame[0] === BackendMessageType.errorResponse && frame.includes('\0P', FRAME_HEADER_BYTES))
       return shiftErrorPosition(frame, isUtf8 ? countInCharacters(insertions, text) : insertions, completedInsertions);
+    const isResult = frame[0] === BackendMessageType.rowDescription || frame[0] === BackendMessageType.dataRow;
+    if (isResult && clientTag !== null) return null;
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
     if (clientTag !== null) completedInsertions += 1;
     const tag = clientTag ?? frame;

@@ -23,7 +23,12 @@ import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest, getLastDescription } from '../requests/description/describe-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
-import { mayResetApplicationName } from '../state/resets.ts';
+import { findResetRisk, hasHadHiddenReset } from '../state/hidden-resets.ts';
+import {
+  hasSharedStartupSetting,
+  mayLackPrivilegeToRestoreSettings,
+  mayResetStartupSettingsIndirectly,
+} from '../state/resets.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
@@ -77,7 +82,7 @@ export class SessionCheckout {
    */
   canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
     const { state, backends, catalog } = this.#components;
-    if (status === 'I' && this.#needsApplicationName(request)) return false;
+    if (status === 'I' && this.#needsLoginSettings(request)) return false;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
     // The in-flight requests may make it impossible to restart the transaction.
     const facts = { ...describeRequestForCheckout(request, describeRequest(request), state), isSetup: false };
@@ -225,23 +230,43 @@ export class SessionCheckout {
   }
 
   /**
-   * Switches the session to connections that log in with the client's `application_name`, if the request shows that it
-   * resets that name where the router cannot restore it (see resets.ts).
+   * Switches the session to connections that log in with the client's startup settings, so that RESET returns to those
+   * settings. On a shared connection, RESET returns to the server's defaults, and the router must restore the startup
+   * settings (see resets.ts). The switch happens only if the request may run a RESET after which the router could not
+   * restore them, or if the session keeps its connection anyway.
    */
-  switchLoginIfRequestResetsApplicationName(request: ClientRequest): void {
-    if (this.#needsApplicationName(request)) this.#components.backends.logInWithApplicationName();
+  switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
+    const { backends, state } = this.#components;
+    if (this.#needsLoginSettings(request)) backends.switchLoginSettings(state.settings.startupSettings);
   }
 
-  #needsApplicationName(request: ClientRequest): boolean {
-    const { catalog, backends, state } = this.#components;
+  #needsLoginSettings(request: ClientRequest): boolean {
+    const { context, catalog, backends, state } = this.#components;
+    const { startupSettings } = state.settings;
+    const isSessionMode = context.options.poolMode === 'session';
+    const { onlyReads, callsStatefulCode } = getLastDescription(request);
+    if (!isSessionMode && state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
+    if (
+      startupSettings.values.size === 0 ||
+      backends.usesLoginSettings(startupSettings) ||
+      state.hasBackendTransaction ||
+      state.pins.isPinned ||
+      backends.user.connectionSharing !== 'shared'
+    )
+      return false;
+    const { snapshot } = catalog.lookup;
+    const risk = findResetRisk(request, state.status, startupSettings, snapshot);
     return (
-      (request.effects.length > 0 || getLastDescription(request).callsStatefulCode) &&
-      state.settings.startupSettings.values.has('application_name') &&
-      !backends.logsInWithApplicationName &&
-      !state.hasBackendTransaction &&
-      !state.pins.isPinned &&
-      backends.user.connectionSharing === 'shared' &&
-      mayResetApplicationName(request, catalog.lookup.snapshot)
+      (risk !== null && (risk.isLikely || !risk.canBeChecked)) ||
+      (isSessionMode && hasSharedStartupSetting(startupSettings)) ||
+      mayLackPrivilegeToRestoreSettings(request, state.settings) ||
+      mayResetStartupSettingsIndirectly(
+        request,
+        state.status,
+        snapshot?.resetSettingNames,
+        startupSettings,
+        hasHadHiddenReset(backends.user, startupSettings),
+      )
     );
   }
 }

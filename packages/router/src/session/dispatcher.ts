@@ -193,7 +193,7 @@ export class RequestDispatcher {
       this.#writePredictor.observe(request, description, state);
       const catalogWait = progress.isSkipped ? null : this.#loadCatalogNamesAndWaitIfRead(request, description);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
-      if (previous === undefined) this.#checkout.switchLoginIfRequestResetsApplicationName(request);
+      if (previous === undefined) this.#checkout.switchLoginSettingsIfRequestMayReset(request);
       else if (!this.#checkout.canPipeline(request, previous.connection, previous.statusAfter)) return 'blocked';
     }
 

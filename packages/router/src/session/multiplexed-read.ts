@@ -91,16 +91,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#speculativeRead = speculativeRead;
     const last = this.#target;
     if (last?.server !== server || last.role !== role || last.term !== term || last.profile !== profile)
-      this.#target = {
-        listener: this,
-        server,
-        role,
-        term,
-        user: backends.user,
-        hasOwnLogin: backends.hasOwnLogin,
-        profile,
-        sendContext,
-      };
+      this.#target = { listener: this, server, role, term, user: backends.user, profile, sendContext };
     const result = context.lanes.send(request, this.#target!);
     if (result === null) return null;
     if (result instanceof Promise) return this.#awaitLane(request, server, role, result);

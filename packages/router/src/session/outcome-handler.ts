@@ -10,7 +10,7 @@ import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { handleConnectionLoss } from '../continuity/connection-loss.ts';
-import { type RouterFailure, replayConflictError } from '../errors.ts';
+import { hiddenResetWhilePinnedError, type RouterFailure, replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -36,11 +36,11 @@ import {
   getCommittedDiscardEffects,
   getSoleCustomSettingName,
 } from '../state/applied-effects.ts';
+import { recordHiddenReset } from '../state/hidden-resets.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
 import { analyzeCompletion, hasNoKnownSideEffects, lacksOnlyTables, UNKNOWN_TEXT } from '../state/request-analysis.ts';
 import {
   findSettingResetsStillInEffect,
-  findSettingsToRestore,
   findStartupSettingResets,
   NO_RESETS,
   type StartupSettingResets,
@@ -363,6 +363,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.end();
   }
 
+  onHiddenReset(): void {
+    const { backends, state } = this.#components;
+    recordHiddenReset(backends.user, state.settings.startupSettings);
+    if (state.pins.hasState) this.#loop.fail(hiddenResetWhilePinnedError());
+  }
+
   onCommitInDoubt(failure: RouterFailure): void {
     this.#loop.fail(failure.asFatal());
   }
@@ -408,7 +414,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets {
     if (entry.request.effects.length === 0) return NO_RESETS;
-    const startupSettings = findSettingsToRestore(entry.request, this.#components.state.settings, entry.connection);
+    const { backends, state } = this.#components;
+    const startupSettings = backends.usesLoginSettings(state.settings.startupSettings)
+      ? SettingValueMap.EMPTY
+      : state.settings.startupSettings;
     if (entry.failed) return findStartupSettingResets(getCommittedDiscardEffects(entry), startupSettings);
     // If the router restored the startup settings right after the RESET and the request also ran functions, the
     // functions may have changed the settings again. The backend's ParameterStatus is then correct, and must be

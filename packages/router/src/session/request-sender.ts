@@ -25,9 +25,10 @@ import { prepareAndFindInvalidStatement } from '../requests/prepare.ts';
 import { requestCommitId, sendRequest } from '../requests/send-request.ts';
 import { SessionSpeculation } from '../speculation/session-speculation.ts';
 import type { SpeculativeRead } from '../speculation/speculative-reads.ts';
+import { addResetCheck, findResetRisk } from '../state/hidden-resets.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import { mustVerifyReads } from '../state/must-verify-reads.ts';
-import { createStartupSettingsRestorer, findSettingsToRestore } from '../state/resets.ts';
+import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { chooseBatchTracking, createPendingCommit } from './plan/commit-tracking.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { planSend, type SendStep } from './plan/plan-send.ts';
@@ -160,15 +161,21 @@ export class RequestSender {
   /** Queues the request's unsent messages on its connection. */
   #queueMessages(entry: InFlightRequest): void {
     const { request, connection, commit, statusAfter } = entry;
-    const { sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
+    const { context, sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
     const { settings } = state;
     settings.dropPrefetchedReadBack();
     connection.record({ kind: 'used', session: backends, searchPathKey: settings.current.searchPathKey });
     backends.countRequest();
     if (request.hasNextPart) client.deferParameters();
-    if (settings.startupSettings.values.size > 0)
+    const { startupSettings } = settings;
+    const { defaults } = backends.user;
+    if (startupSettings.values.size > 0 && !backends.usesLoginSettings(startupSettings))
       request.progress.addInternalCommands(
-        createStartupSettingsRestorer(request, statusAfter, findSettingsToRestore(request, settings, connection)),
+        addResetCheck(
+          createStartupSettingsRestorer(request, statusAfter, startupSettings),
+          findResetRisk(request, entry.statusBefore, startupSettings, catalog.lookup.snapshot),
+          defaults.haveChanged ? null : defaults.getValue('search_path', context.positions.configuredSettings),
+        ),
       );
     if (connection.role === 'replica') snapshots.beforeSend(entry);
     else {

@@ -217,7 +217,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     client.syncParameters(
       await getInitialParameterStatus(context, backends, state.settings.current, () => this.#ended),
     );
-    backends.useStartupSettings(state.settings.startupSettings);
     // Any client can name any library, but a server has now accepted this login.
     catalog.recordPreloadedLibraries(listLibrariesOfLogin(backends.user));
     this.#isStarting = false;

@@ -44,6 +44,8 @@ export interface InFlightRequest {
   readonly failed: boolean;
   /** True if the request has failed in parse analysis, so that it has had no effect, whatever its text says. */
   readonly hasRunNothing: boolean;
+  /** True if the request has failed the check of hidden-resets.ts. */
+  readonly hasHiddenReset: boolean;
   /** For a request without its Sync: its state when the client last had the responses to all its messages. */
   readonly answered: { readonly messageCount: number; readonly bytes: number; readonly failed: boolean } | null;
   /** Size of the response so far. */
@@ -145,6 +147,7 @@ export function createInFlightRequest(
     responseStarted: false,
     failed: false,
     hasRunNothing: false,
+    hasHiddenReset: false,
     answered: null,
     bytes: 0,
     digest: isAutocommit && !isStandalone ? null : new ResponseDigest(),

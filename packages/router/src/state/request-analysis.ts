@@ -49,6 +49,9 @@ export function analyzeCompletion(
 ): RequestAnalysis {
   const { request } = entry;
   if (entry.hasRunNothing || (sideEffects === 'nothing' && !mayUseOtherCode && !mayCommitInternally)) return NO_EFFECTS;
+  // The failure has undone the request's settings. A pin would keep the session from logging in anew for its retry.
+  if (entry.hasHiddenReset && !entry.hasCommitTag && !queries.some(each => each.sideEffects === 'permanent'))
+    return { kind: 'complete', sideEffects: 'state', settingNames: [] };
   if (hasRunUnknownText(entry, catalog)) return UNKNOWN_TEXT;
   const analyzed = queries.filter(each => !isUnknown(each));
   const runsCode = analyzed.some(mayRunCode);
@@ -114,7 +117,7 @@ const listMissingNames = ({ unloggedData }: ParsedQuery): readonly string[] => u
 
 /** Returns the `mentionedSettings` of the functions that the query can reach. */
 export const listSettingsInCode = (query: ParsedQuery, catalog: CatalogSnapshot | null): readonly string[] =>
-  [query.referencedNames, query.namesOfWrites].flatMap(names => catalog?.listMentionedSettings(names) ?? []);
+  [query.referencedNames, query.namesOfWrites].flatMap(names => catalog?.getReach(names).mentionedSettings ?? []);
 
 /** Returns the effects of the code that the queries reach, given the names that their requests pass to it. */
 export function findCodeEffects(
@@ -136,10 +139,7 @@ export function findCodeEffects(
     }
   }
   for (const query of queries.filter(each => each.runsDynamicSql))
-    for (const name of [
-      ...(catalog ? getNames().dynamicArguments.listSettings(catalog) : []),
-      ...listSettingsInCode(query, catalog),
-    ])
+    for (const name of [...(getNames().mentioned ?? [UNNAMED_SETTING]), ...listSettingsInCode(query, catalog)])
       if (name === UNNAMED_SETTING) worst = maxSideEffectLevel(worst, 'unknown');
       else settingNames.add(name);
   return { sideEffects: worst === 'transaction' ? 'nothing' : worst, settingNames: [...settingNames] };

@@ -1,20 +1,18 @@
-// Makes RESET work for the startup settings that a connection has logged in without. Those that change results are part
-// of its login (pool/session-login.ts), which mostly leaves `application_name`.
+// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search
+// path, but a shared connection logged in without them and would return to the server's defaults.
 //
-// The router sets the startup value again right after a RESET statement. If a request shows that its code resets the
-// name, which the router cannot intercept, the client instead gets connections that log in with it.
+// The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET,
+// which the router cannot intercept, the client instead gets connections that log in with its startup settings. See
+// also hidden-resets.ts.
 
-import type { CatalogSnapshot, SessionEffect, Statement } from '@understudy/sql';
-import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
-import type { BackendConnection } from '../backend/connection.ts';
-import { quoteAsciiLiteral, quoteSettingName, SettingValueMap } from '../backend/settings-set.ts';
-import { type ClientRequest, getSettingNames } from '../requests/client-request.ts';
+import type { SessionEffect, Statement } from '@understudy/sql';
+import type { TransactionStatus } from '@understudy/wire';
+import { quoteAsciiLiteral, quoteSettingName, type SettingValueMap } from '../backend/settings-set.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { bindSettingNames, isCommit, isRollbackOrRollbackTo } from '../requests/description/statements.ts';
+import { isCommit, isRollbackOrRollbackTo, readsSequenceState } from '../requests/description/statements.ts';
 import type { InternalCommands } from '../requests/request-progress.ts';
 import { isDoBlock } from '../requests/send-request.ts';
-import { readParameters } from '../requests/setting-names.ts';
-import { findCodeEffects, listSettingsInCode } from './request-analysis.ts';
 import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
@@ -109,51 +107,74 @@ function mayDependOnSettings(statement: Statement): boolean {
   );
 }
 
+/**
+ * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
+ * Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the
+ * database; the entry `all` stands for every setting.
+ *
+ * A shared connection does not show whether the role or a custom setting was reset, or set to `none` or ''. With such
+ * a startup setting, or if `hasHadHiddenReset`, every request counts, except an autocommit read without any effect on
+ * the session.
+ */
+export function mayResetStartupSettingsIndirectly(
+  request: ClientRequest,
+  status: TransactionStatus,
+  namesResetByFunctions: ReadonlySet<string> | undefined,
+  { values, hasRoleOrCustomSetting }: SettingValueMap,
+  hasHadHiddenReset: boolean,
+): boolean {
+  const { statusAfter, callsStatefulCode, mayWrite, sideEffects } = describeRequest(request);
+  const isPlain = status === 'I' && statusAfter.I === 'I' && !callsStatefulCode;
+  // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
+  const { effects, complete } = request;
+  const mustSwitchNow = !isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState));
+  if ((hasRoleOrCustomSetting || hasHadHiddenReset) && mustSwitchNow) return true;
+  if (isPlain) return false;
+  const resetsAny =
+    namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(mayHideReset));
+  if (!resetsAny && !namesResetByFunctions?.size) return false;
+  for (const name of values.keys())
+    if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
+  return false;
+}
+
+/** A text that the grammar rejects is left out, because the server nearly always rejects it too. */
+const mayHideReset = (statement: Statement): boolean =>
+  isDoBlock(statement) ||
+  (statement.kind === 'unknown' && statement.type !== 'unparsable' && !statement.resets?.isComplete);
+
 const hasResets = (statement: Statement): boolean =>
   statement.kind === 'unknown' && Boolean(statement.resets?.commands.length);
 
-/** Returns the startup settings that the connection has logged in without, or none if the request shows no RESET. */
-export function findSettingsToRestore(
-  { effects, statements }: ClientRequest,
-  { startupSettings }: Readonly<SessionSettings>,
-  { pool }: BackendConnection,
-): SettingValueMap {
-  if (effects.length === 0 && !statements.some(hasResets)) return SettingValueMap.EMPTY;
-  const atLogin = [...(pool?.key.user.startupParameters.keys() ?? [])];
-  return atLogin.length === 0 ? startupSettings : startupSettings.with(atLogin.map(name => [name, null]));
+/** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
+export function mayLackPrivilegeToRestoreSettings(
+  { effects }: ClientRequest,
+  { startupSettings, current }: Readonly<SessionSettings>,
+): boolean {
+  if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
+  return [...findStartupSettingResets(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
 
-const mentions = ({ messages }: ClientRequest, pattern: RegExp): boolean =>
-  messages.some(
-    ({ chunk, start, end, statement }) =>
-      pattern.test(chunk.toString('latin1', start, end)) ||
-      (statement !== null && pattern.test(statement.text.textAndParameterTypes.toString('latin1'))),
-  );
+/** Common settings that are assumed to need no special privilege to be set again. */
+const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
+  'application_name',
+  'client_encoding',
+  'datestyle',
+  'extra_float_digits',
+  'role',
+  'search_path',
+  'timezone',
+]);
 
-const hasNullParameter = ({ messages }: ClientRequest): boolean =>
-  messages.some(
-    message => message.type === FrontendMessageType.bind && readParameters(message).some(({ value }) => value === null),
-  );
+/**
+ * Settings that typically differ for each application process. The router does not open separate connections for them
+ * as a mere precaution, because every process would then get its own pool.
+ */
+const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
-const coversApplicationName = (name: string | null): boolean => name === 'application_name' || name === 'all';
-
-/** Returns true if the request shows a reset of `application_name` in code, or by set_config() with NULL. */
-export function mayResetApplicationName(request: ClientRequest, catalog: CatalogSnapshot | null): boolean {
-  const { queries, callsStatefulCode, sideEffects } = describeRequest(request);
-  const known = callsStatefulCode ? queries.filter(each => each.statements[0]?.kind !== 'unknown') : [];
-  if (known.some(each => listSettingsInCode(each, catalog).some(coversApplicationName))) return true;
-  const isNamed =
-    bindSettingNames(request.effects, request).some(
-      effect => effect.kind === 'set-config' && coversApplicationName(effect.name),
-    ) ||
-    findCodeEffects(known, () => getSettingNames(request), 'nothing', catalog).settingNames.some(
-      coversApplicationName,
-    ) ||
-    (sideEffects === 'unknown' &&
-      request.statements.some(isDoBlock) &&
-      mentions(request, /application_name|reset\s+all/i));
-  return isNamed && (mentions(request, /null|reset|default/i) || hasNullParameter(request));
-}
+/** Returns true if a startup setting is not one of `PER_PROCESS_SETTINGS`. */
+export const hasSharedStartupSetting = ({ values }: SettingValueMap): boolean =>
+  [...values.keys()].some(name => !PER_PROCESS_SETTINGS.has(name));
 
 /**
  * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's

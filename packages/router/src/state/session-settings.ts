@@ -7,7 +7,6 @@ import {
   decodeHexText,
   hexEncodeSqlExpression,
   isRoleEntry,
-  mergeWithDefaults,
   quoteAsciiLiteral,
   ROLE_OID,
   ROLE_OID_SQL,
@@ -318,6 +317,31 @@ export class SessionSettings {
     this.#replace(SettingValueMap.of(new Map([...this.startupSettings.values, ...allValues])));
     return SettingValueMap.of(allValues);
   }
+}
+
+/**
+ * Patterns for the two parts of DateStyle, the output format and the field order (see check_datestyle in variable.c).
+ * `German` matches both, because that format implies an order.
+ */
+const DATESTYLE_PARTS = [
+  /\b(?:iso|sql|postgres|german|default)/i,
+  /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
+] as const;
+
+/**
+ * Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives
+ * only the output format or only the field order, the other part comes from the default.
+ */
+function mergeWithDefaults(defaults: SettingValueMap, overrides: SettingValueMap): SettingValueMap {
+  const values = new Map([...defaults.values, ...overrides.values]);
+  const style = overrides.values.get('datestyle');
+  const defaultParts = defaults.values.get('datestyle')?.split(', ');
+  if (style && defaultParts)
+    values.set(
+      'datestyle',
+      [style, ...defaultParts.filter((_, i) => DATESTYLE_PARTS[i]?.test(style) === false)].join(', '),
+    );
+  return SettingValueMap.of(values);
 }
 
 /**

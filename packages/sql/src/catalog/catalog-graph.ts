@@ -29,8 +29,6 @@ import {
   NO_DIRECT_EFFECTS,
   UNKNOWN_LIBRARY_EFFECTS,
 } from './direct-effects.ts';
-import { UNNAMED_SETTING } from './dynamic-sql.ts';
-import { ExecutedTexts } from './executed-texts.ts';
 import { ANY_SETTING, type FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
 import { findOverloadsCalledBy } from './overloads.ts';
@@ -54,9 +52,6 @@ export const isWildcard = (id: string): boolean => WILDCARDS.has(id);
  */
 const MAX_SIZE_FOR_WILDCARDS = 10_000;
 
-/** The nodes of event triggers, implicit casts, and the names of types and fields. */
-const UNNAMED_NODE = /^(?:[d*]$|[TD])/;
-
 const TIME_CALLS: ReadonlySet<string> = new Set([`b${CURRENT_TIME_CALL_MARKER}`, `b${WRITE_TIME_CALL_MARKER}`]);
 
 /** Maximum number of objects shown in a dependency path. The reason that ends the path does not count. */
@@ -70,10 +65,6 @@ function fromKey(key: string): readonly [role: number, id: string, path: SearchP
 
 /** Returns the ID of writing to a relation, given the ID of reading it. */
 export const toWriteId = (id: string): string => `w${id.slice(1)}`;
-
-/** Returns the nodes for what a word in dynamic SQL may read, write or call. */
-export const toNameIds = (word: string): readonly string[] =>
-  [NameNode.read, NameNode.write, NameNode.function].map(letter => letter + word);
 
 /** Returns the ID of a call of a setting helper that names its setting, given the ID of the function. */
 export const toNamedCallId = (id: string): string => `h${id.slice(1)}`;
@@ -91,6 +82,8 @@ export interface ReadReach {
   readonly usesTime: boolean;
   /** The settings that functions set. */
   readonly settingNames: readonly string[];
+  /** See `FunctionSourceAnalysis`. Leaves out the functions that only a wildcard reaches. */
+  readonly mentionedSettings: readonly string[];
 }
 
 /** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
@@ -102,8 +95,6 @@ export class CatalogGraph {
   readonly #effects = new DependencyClosure(key => this.#describe(...fromKey(key)));
   readonly #mutability = new DependencyClosure(key => this.#describeMutability(key));
   readonly #reaches = new Map<string, ReadReach>();
-  readonly #mentions = new Map<string, readonly string[]>();
-  #executedTexts: ExecutedTexts | null = null;
   readonly #schemaCounts = new Map<string, number>();
   readonly #summaries = new Map<number, CodeSummary>();
 
@@ -133,14 +124,9 @@ export class CatalogGraph {
   getEffects(role: number, id: string, path: SearchPathId): TransitiveEffects {
     const flags = this.getFlags(role, id, path);
     if (flags === 0) return NO_EFFECTS;
-    // The router reads back only the settings that a statement's relations, functions and operators lead to.
-    const hidesSettings =
-      (flags & EffectFlag.dynamicSql) !== 0 && UNNAMED_NODE.test(id) && this.listMentionedSettings(role, id).length > 0;
     return {
       primaryReason: flags & EffectFlag.needsPrimary ? this.#formatPath(toKey(role, id, path)) : null,
-      sideEffects: findWorstSideEffect(
-        flag => (flags & flag) !== 0 || (hidesSettings && flag === EffectFlag.unknownState),
-      ),
+      sideEffects: findWorstSideEffect(flag => (flags & flag) !== 0),
       dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
       ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
       ...((flags & EffectFlag.writes) !== 0 && { writes: true }),
@@ -160,6 +146,7 @@ export class CatalogGraph {
     // Otherwise one function that computes a setting's name would put the commits of all dynamic SQL in doubt.
     if (reach.settingNames.includes(ANY_SETTING) && !this.#follow(start, false)[0].settingNames.includes(ANY_SETTING))
       reach.settingNames = reach.settingNames.filter(name => name !== ANY_SETTING);
+    if (reach.mentionedSettings.length > 0) reach.mentionedSettings = this.#follow(start, false)[0].mentionedSettings;
     // Names without an object are not cached, because clients can send any number of them.
     if (nodeCount > 1) this.#reaches.set(start, reach);
     return reach;
@@ -172,6 +159,7 @@ export class CatalogGraph {
       plansWhileRunning: false,
       usesTime: false,
       settingNames: [] as string[],
+      mentionedSettings: [] as string[],
     };
     const isRelation = (node: string): boolean =>
       node === ANY_RELATION || node.startsWith(NameNode.read) || this.index.relations.get(node) !== undefined;
@@ -187,6 +175,7 @@ export class CatalogGraph {
         TIME_CALLS.has(node) ||
         WILDCARDS.has(node) ||
         (analysis ? analysis.dependsOnTime || analysis.hasTimeLiteral : code !== undefined && code.kind !== 'trusted');
+      if (analysis) reach.mentionedSettings.push(...analysis.mentionedSettings);
       if (analysis)
         reach.settingNames.push(...analysis.settingNames, ...listSettingsOfHelperCalls(this.index, analysis));
       for (const to of this.#describe(...fromKey(key)).dependencies) {
@@ -195,57 +184,6 @@ export class CatalogGraph {
       }
     }
     return [reach, visited.size] as const;
-  }
-
-  get executedTexts(): ExecutedTexts {
-    return (this.#executedTexts ??= new ExecutedTexts(this.index));
-  }
-
-  /**
-   * Returns the `mentionedSettings` of the functions that a node leads to, and `UNNAMED_SETTING` if one of them
-   * executes an unseen text. Dynamic SQL leads to the objects that its literals name, and to all only if it computes a
-   * name.
-   */
-  listMentionedSettings(role: number, id: string): readonly string[] {
-    const start = toKey(role, id);
-    const known = this.#mentions.get(start);
-    if (known !== undefined) return known;
-    const { executedTexts } = this;
-    const names = new Set<string>();
-    const visited = new Set([start]);
-    for (const key of visited) {
-      const [as, node] = fromKey(key);
-      const code = this.index.functions.get(toFunctionId(node));
-      const analysis = code?.analysis;
-      const keys = WILDCARDS.has(node)
-        ? this.#findDependencies(as, node).map(to => toKey(as, to))
-        : this.#describe(...fromKey(key)).dependencies.filter(to => !WILDCARDS.has(fromKey(to)[1]));
-      for (const to of keys) {
-        visited.add(to);
-        // The arguments that a view, a default or an operator passes are not traced.
-        const callee = analysis || node.startsWith(NameNode.function) ? null : this.index.functions.get(fromKey(to)[1]);
-        if (callee?.analysis && node !== ANY_FUNCTION && executedTexts.executesParameter(callee.analysis))
-          names.add(UNNAMED_SETTING);
-      }
-      if (!analysis) continue;
-      for (const name of analysis.mentionedSettings) names.add(name);
-      if (executedTexts.executesUnseenText(analysis)) names.add(UNNAMED_SETTING);
-      for (const to of this.listIdsInDynamicSql(analysis)) visited.add(toKey(this.#getRoleInside(as, code), to));
-    }
-    // Names without an object are not cached, because clients can send any number of them.
-    if (visited.size > 1) this.#mentions.set(start, [...names]);
-    return [...names];
-  }
-
-  /** Returns the nodes that code may reach through computed names, or through the literals that it passes on. */
-  listIdsInDynamicSql(source: FunctionSourceAnalysis): readonly string[] {
-    const { computedNames, passedWords } = source;
-    const isExecuted = passedWords.length > 0 && this.executedTexts.isCalledBy(source);
-    return [
-      ...(computedNames === 'nothing' ? [] : [ANY_RELATION]),
-      ...(computedNames === 'relations and functions' ? [ANY_FUNCTION] : []),
-      ...(isExecuted ? passedWords.flatMap(toNameIds) : []),
-    ];
   }
 
   /** Returns the IDs of the nodes and of what they lead to, the nearest first. Dynamic SQL leads nowhere. */

@@ -13,7 +13,6 @@ import {
   NameNode,
   type ReadReach,
   toNamedCallId,
-  toNameIds,
   toWriteId,
 } from './catalog-graph.ts';
 import type { CatalogIndex, NamedObject } from './catalog-index.ts';
@@ -21,8 +20,6 @@ import type { CodeSummary } from './code-summary.ts';
 import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from './database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
-import { UNNAMED_SETTING } from './dynamic-sql.ts';
-import type { ExecutedTexts } from './executed-texts.ts';
 import { analyzeFunctionSource } from './function-source.ts';
 import { type OverloadContext, OverloadFilter } from './overloads.ts';
 import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
@@ -47,6 +44,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
 
 /** The router cannot tell which temporary schema is the session's own, so such a function may do anything. */
 const TEMPORARY_FUNCTION_EFFECTS: TransitiveEffects = { primaryReason: 'a temporary function', sideEffects: 'unknown' };
+const NO_SETTINGS: ReadonlySet<string> = new Set();
 
 /**
  * One database's catalog at one point in time, for the sessions of one role. Creating a snapshot costs nothing: answers
@@ -62,7 +60,6 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The router asks for this several times for each statement. */
   #hasSessionDependentPlans: boolean | undefined;
   readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
-  readonly #mentions = new WeakMap<ReferencedNames, readonly string[]>();
   readonly #definitionNames = new WeakMap<ParsedQuery, DefinitionNames | null>();
   #allDefinitionNames: DefinitionNames | null = null;
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
@@ -112,6 +109,11 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The names of the custom settings that any function of the database sets, including temporary functions. */
   get customSettingNames(): ReadonlySet<string> {
     return this.#getSummary().customSettingNames;
+  }
+
+  /** The settings that code may reset to their login values. `all` stands for any setting. */
+  get resetSettingNames(): ReadonlySet<string> {
+    return this.#has(EffectFlag.resetsSettings) ? this.#getSummary().resetSettingNames : NO_SETTINGS;
   }
 
   /** True if a function, policy or view reads a setting. */
@@ -183,27 +185,10 @@ export class CatalogSnapshot implements CatalogLookup {
       plansWhileRunning: parts.some(part => part.plansWhileRunning),
       usesTime: parts.some(part => part.usesTime),
       settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
+      mentionedSettings: [...new Set(parts.flatMap(part => part.mentionedSettings))],
     };
     this.#reaches.set(names, reach);
     return reach;
-  }
-
-  get executedTexts(): ExecutedTexts {
-    return this.#graph.executedTexts;
-  }
-
-  /** See `CatalogGraph.listMentionedSettings`. */
-  listMentionedSettings(names: ReferencedNames): readonly string[] {
-    return this.#mentions.getOrInsertComputed(names, () => this.#listMentionsOf(this.#listNodeIds(names)));
-  }
-
-  /** Like {@link listMentionedSettings}, for the objects that these words of an executed text may name. */
-  listSettingsBehindWords(words: Iterable<string>): readonly string[] {
-    return this.#listMentionsOf([...words].flatMap(toNameIds));
-  }
-
-  #listMentionsOf(ids: readonly string[]): readonly string[] {
-    return [...new Set(ids.flatMap(id => this.#graph.listMentionedSettings(this.#role, id)))];
   }
 
   /** Returns the relations that a query can reach, or null if it reaches only what is built in. */
@@ -292,7 +277,10 @@ export class CatalogSnapshot implements CatalogLookup {
     const callable = this.#findCallable(functions, statement, statement.argumentShapes.get(name));
     const hasOtherMeaning = getBuiltinCategory(name) !== null || statement.indirectionNames.has(name);
     // A call that no function accepts fails, unless the cached catalog lacks an overload.
-    return callable.length === 0 && !hasOtherMeaning ? effects : this.#mergeEffectsOf(callable);
+    const called = callable.length === 0 && !hasOtherMeaning ? effects : this.#mergeEffectsOf(callable);
+    return functions.some(({ analysis }) => analysis?.executesArgument)
+      ? { ...called, executesArgument: true }
+      : called;
   }
 
   /**
@@ -359,25 +347,14 @@ export class CatalogSnapshot implements CatalogLookup {
 
   getCodeBlockEffects(text: string): TransitiveEffects {
     const source = analyzeFunctionSource(text, 'plpgsql');
-    const ids = [...this.#graph.findReferencedIds(source)];
-    const executesUnseenText =
-      source.executedOrigins.size > 0 ||
-      (source.mentionedSettings.length > 0 && this.executedTexts.isCalledBy(source)) ||
-      source.passedTexts.some(each => this.executedTexts.isExecuted(each)) ||
-      this.#listMentionsOf([...ids.filter(id => !isWildcard(id)), ...this.#graph.listIdsInDynamicSql(source)]).includes(
-        UNNAMED_SETTING,
-      );
-    const own: TransitiveEffects = executesUnseenText
-      ? { primaryReason: 'EXECUTE', sideEffects: 'unknown' }
-      : NO_EFFECTS;
     // The names have lost their qualifiers, so the search path does not apply.
-    return ids
+    return [...this.#graph.findReferencedIds(source)]
       .flatMap(id => {
         const namesSetting = id.startsWith(NameNode.function) && source.settingArguments.has(id.slice(1));
         return (namesSetting && this.#findNamedCallIds({ schema: null, name: id.slice(1) })) || id;
       })
       .map(id => this.#graph.getEffects(this.#role, id, ANY_PATH))
-      .reduce(mergeEffects, mergeEffects(source, own));
+      .reduce(mergeEffects, mergeEffects(source, NO_EFFECTS));
   }
 
   /** Returns those of the objects that a name with this qualifier can refer to. */

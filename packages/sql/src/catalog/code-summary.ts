@@ -10,6 +10,7 @@ export interface CodeSummary {
   /** The `EffectFlag`s of the other objects, to which a view, a trigger or a SECURITY DEFINER function may lead. */
   readonly otherFlags: number;
   readonly customSettingNames: ReadonlySet<string>;
+  readonly resetSettingNames: ReadonlySet<string>;
 }
 
 /**
@@ -17,7 +18,7 @@ export interface CodeSummary {
  * @param getOwnFlags Returns the `EffectFlag`s of an object without those of its dependencies.
  */
 export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (id: string) => number): CodeSummary {
-  const customSettingNames = new Set<string>();
+  const [customSettingNames, resetSettingNames] = [new Set<string>(), new Set<string>()];
   let [searchableFlags, otherFlags, temporaryFlags] = [0, 0, 0];
   const add = (id: string, flags: number): void => {
     if ((flags & ~searchableFlags) === 0) return;
@@ -30,6 +31,7 @@ export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (i
     add(id, getOwnFlags(id));
     for (const name of analysis?.customSettingNames ?? []) customSettingNames.add(name);
     for (const name of analysis ? listSettingsOfHelperCalls(index, analysis) : []) customSettingNames.add(name);
+    for (const name of analysis?.resetSettingNames ?? []) resetSettingNames.add(name);
   }
   for (const [name, callers] of index.builtinCallers) {
     const { flags } = getBuiltinEffects(name);
@@ -39,7 +41,7 @@ export function summarizeCode(index: CatalogIndex, role: number, getOwnFlags: (i
   for (const id of index.globalEdgeSources)
     for (const to of index.getDependencies(id)) if (to.startsWith('b')) add(id, getOwnFlags(to));
   if (temporaryFlags & ~(searchableFlags | otherFlags) && usesTemporaryObject(index)) otherFlags |= temporaryFlags;
-  return { searchableFlags, otherFlags, customSettingNames };
+  return { searchableFlags, otherFlags, customSettingNames, resetSettingNames };
 }
 
 /** Returns the custom settings that a function sets through setting helpers; see setting-helpers.ts. */

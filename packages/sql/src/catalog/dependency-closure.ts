@@ -25,6 +25,8 @@ export interface TransitiveEffects {
   readonly usesAmbiguousDeclarations?: boolean;
   /** See `ParsedQuery.runsDynamicSql`. */
   readonly runsDynamicSql?: boolean;
+  /** True for a function that itself executes its first argument as a command. */
+  readonly executesArgument?: boolean;
 }
 
 /** The effects of an object that can be used on a replica and has no session side effects. */

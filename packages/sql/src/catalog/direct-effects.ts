@@ -27,6 +27,7 @@ export const EffectFlag = {
   unknownState: 0x8,
   dependsOnTime: 0x10,
   readsSettings: 0x20,
+  resetsSettings: 0x40,
   readsSequenceState: 0x80,
   readsStatementTime: 0x100,
   sessionDependentPlans: 0x200,
@@ -188,7 +189,8 @@ function getSourceEffects(source: FunctionSourceAnalysis): DirectEffects {
     (mayTakeSessionLocks ? EffectFlag.sessionLocks : 0) |
     (source.dependsOnTime || source.hasTimeLiteral ? EffectFlag.dependsOnTime : 0) |
     (calledNames.has('current_setting') ? EffectFlag.readsSettings : 0) |
-    (source.mayRunAnyCommand || source.mayUseAnyRelation ? EffectFlag.dynamicSql : 0) |
+    (source.mayRunAnyCommand || source.mayCallAnyFunction ? EffectFlag.dynamicSql : 0) |
+    (source.resetSettingNames.size > 0 ? EffectFlag.resetsSettings : 0) |
     (calledNames.has('currval') || calledNames.has('lastval') ? EffectFlag.readsSequenceState : 0) |
     (calledNames.has('statement_timestamp') ? EffectFlag.readsStatementTime : 0) |
     (source.hasTimeLiteral || source.changesParseContext ? EffectFlag.sessionDependentPlans : 0) |

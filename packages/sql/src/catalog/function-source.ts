@@ -29,7 +29,7 @@ import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
  * every schema.
  */
 export interface FunctionSourceAnalysis extends DynamicCommands {
-  /** Those of `DynamicCommands`, and the settings that the function resets. */
+  /** Those of `DynamicCommands`, and the settings that the function may reset. May have `ANY_SETTING`. */
   readonly mentionedSettings: readonly string[];
   /**
    * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
@@ -152,20 +152,16 @@ const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
  * Analyzes the source of a SQL or PL/pgSQL function, in time proportional to its length. A source that would take
  * longer, such as one with deeply nested EXECUTEs, is assumed to do anything.
  * @param settings The function's SET clauses, as `name=value`.
- * @param firstParameter See `FunctionSourceRow`, also for the further parameters.
+ * @param firstParameter See `FunctionSourceRow`.
  */
 export function analyzeFunctionSource(
   source: string,
   language: SourceLanguage,
   settings: readonly string[] = [],
   firstParameter: string | null = null,
-  parameters = '',
-  harmlessColumns: readonly string[] = [],
 ): FunctionSourceAnalysis {
   const tokens = tokenizeSql(source);
-  const commands = findDynamicCommands(tokens, { language, parameters: tokenizeSql(parameters), harmlessColumns });
   const analyzer = new SourceAnalyzer(tokens, language, new WorkBudget(source.length));
-  analyzer.executesSet = commands.executesSet;
   if (firstParameter !== null && keepsFirstParameter(tokens, firstParameter)) analyzer.firstParameter = firstParameter;
   try {
     analyzer.runWithSettings(settings);
@@ -173,13 +169,13 @@ export function analyzeFunctionSource(
     if (!(error instanceof WorkBudgetExceeded)) throw error;
     analyzer.assumeAnything();
   }
-  analyzer.mayCallAnyFunction ||= !analyzer.mayRunAnyCommand && commands.executedOrigins.size > 0;
   // The analyzer's other public fields are its findings.
-  const { firstParameter: _, ...findings } = analyzer;
+  const { firstParameter: _, nullableSettingNames, ...findings } = analyzer;
+  const { mentionedSettings, executesArgument } = findDynamicCommands(tokens, firstParameter);
   return {
     ...findings,
-    ...commands,
-    mentionedSettings: [...commands.mentionedSettings, ...findings.resetSettingNames],
+    executesArgument,
+    mentionedSettings: [...mentionedSettings, ...findings.resetSettingNames, ...nullableSettingNames],
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     settingArguments: findSettingArguments(tokens),
@@ -208,8 +204,8 @@ class SourceAnalyzer
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
   readonly #budget: WorkBudget;
-  /** See `DynamicCommands`. */
-  executesSet = false;
+  /** True if a string literal has the word SET, RESET or set_config. Null until an EXECUTE needs to know. */
+  #hasSettingWordInString: boolean | null = null;
   /** The name of the first parameter, if the body cannot change its value. */
   firstParameter: string | null = null;
   isSettingHelper = false;
@@ -234,6 +230,8 @@ class SourceAnalyzer
   readonly customSettingNames: Set<string> = new Set();
   readonly settingNames: Set<string> = new Set();
   readonly resetSettingNames: Set<string> = new Set();
+  /** The built-in settings for which set_config() gets a computed value, and so may get NULL. */
+  readonly nullableSettingNames: Set<string> = new Set();
 
   constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment', budget: WorkBudget) {
     this.#budget = budget;
@@ -344,6 +342,7 @@ class SourceAnalyzer
       'customSettingNames',
       'settingNames',
       'resetSettingNames',
+      'nullableSettingNames',
     ] as const)
       for (const name of fragment[names]) this[names].add(name);
   }
@@ -420,7 +419,10 @@ class SourceAnalyzer
     const isConstant = name?.kind === 'string' && this.#isToken(at + 3, ',');
     if (isConstant && this.#isToken(at + 4, 'null')) this.resetSettingNames.add(normalizeSettingName(name.text));
     const isCustom = name?.kind === 'string' && name.text.includes('.') && (isConstant || this.#isToken(at + 3, '||'));
+    if (isConstant && !isCustom && !(this.#tokens[at + 4]?.kind === 'string' && this.#isToken(at + 5, ',')))
+      this.nullableSettingNames.add(normalizeSettingName(name.text));
     if (this.#isLastArgumentTrue(at + 1)) {
+      if (!isConstant && !isCustom) this.nullableSettingNames.add(ANY_SETTING);
       this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null, isCustom);
       return this.#recordTransactionSideEffect();
     }
@@ -566,7 +568,10 @@ class SourceAnalyzer
     const tokens = text?.kind === 'string' ? this.#tokenize(text.text) : [];
     if (!QUERY_AND_DML_COMMANDS.has(tokens[0]?.text ?? '')) {
       this.mayRunAnyCommand = true;
-      return this.#recordSideEffect(this.executesSet ? 'unknown' : 'state', 'EXECUTE');
+      this.#hasSettingWordInString ??= this.#tokens.some(
+        token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
+      );
+      return this.#recordSideEffect(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;

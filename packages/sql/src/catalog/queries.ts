@@ -8,7 +8,6 @@ import { PRIMARY_ONLY_BUILTINS, UNREPEATABLE_BUILTINS } from '../builtins/functi
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import { HAS_LOOKUP_KEYS, LOOKUP_KEYS } from './catalog-fingerprint.ts';
 import { getBuiltinSideEffectLevel } from './function-source.ts';
-import { HARMLESS_TYPES } from './text-flow.ts';
 
 /**
  * The planner settings for queries that scan whole catalogs. ANALYZE may not have run on the catalogs yet, and without
@@ -166,26 +165,18 @@ const selectFunctions = (inSpan: string): string =>
 /**
  * A function's source, or null if that is longer than 50,000 characters. `settings` holds SET clauses as `name=value`.
  * `firstParameter` is the name of the first parameter, '' if it has none, and null if it may not be an input.
- * `parameters` is the result of pg_get_function_arguments(). For a source with EXECUTE, `harmlessColumns` has the names
- * in it that only columns of the `HARMLESS_TYPES` have.
  */
 export type FunctionSourceRow = readonly [
   id: number,
   source: string | null,
   settings: readonly string[] | null,
   firstParameter: string | null,
-  parameters?: string,
-  harmlessColumns?: readonly string[] | null,
 ];
 
 /** Builds the query for the {@link FunctionSourceRow}s of the given functions. */
 export const buildFunctionSourcesQuery = (ids: readonly number[]): string =>
-  `WITH harmless AS MATERIALIZED (SELECT attname::text AS name FROM pg_attribute
-    WHERE attrelid >= 16384 AND attnum > 0 GROUP BY attname
-    HAVING bool_and(atttypid IN (SELECT oid FROM pg_type WHERE oid < 16384 AND typname = ANY('{${HARMLESS_TYPES.join()}}'))))
-  SELECT ${toJsonRows(
-    `oid::int8, CASE WHEN length(source) <= 50000 THEN source END, proconfig, first, coalesce(pg_get_function_arguments(oid), ''),
-    CASE WHEN strpos(lower(source), 'execute') > 0 THEN ARRAY(SELECT name FROM harmless WHERE strpos(source, name) > 0) END`,
+  `SELECT ${toJsonRows(
+    'oid::int8, CASE WHEN length(source) <= 50000 THEN source END, proconfig, first',
     `(SELECT oid, proconfig, CASE WHEN prosqlbody IS NULL THEN prosrc ELSE pg_get_function_sqlbody(oid) END AS source,
         CASE WHEN proargmodes IS NULL THEN coalesce(proargnames[1], '') END AS first
       FROM pg_proc WHERE oid = ANY('{${ids.join()}}') OFFSET 0) p`,

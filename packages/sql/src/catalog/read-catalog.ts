@@ -106,13 +106,11 @@ function* analyzeFunctions(
     const languages = new Map(changed.slice(start, start + SOURCE_BATCH_SIZE).map(row => [row[0], row[6]]));
     const rows = yield* query<readonly FunctionSourceRow[]>(buildFunctionSourcesQuery([...languages.keys()]));
     if (rows.length !== languages.size) throw new Error('the sources of some functions are missing');
-    for (const [id, source, settings, firstParameter, parameters, harmlessColumns] of rows) {
+    for (const [id, source, settings, firstParameter] of rows) {
       const language = languages.get(id) === 'sql' ? 'sql' : 'plpgsql';
       analyses.set(
         id,
-        source === null
-          ? null
-          : analyzeFunctionSource(source, language, settings ?? [], firstParameter, parameters, harmlessColumns ?? []),
+        source === null ? null : analyzeFunctionSource(source, language, settings ?? [], firstParameter),
       );
     }
   }

@@ -32,6 +32,8 @@ export interface FunctionCallSite extends FunctionCall {
   readonly argumentNames?: readonly string[];
   /** The number of the parameter that is the first argument, with or without a cast to text. */
   readonly firstParameter?: number | undefined;
+  /** True if the first argument is a column or a subquery. */
+  readonly hasStoredArgument?: boolean;
 }
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
@@ -325,6 +327,7 @@ function toCallSite(node: ParseNode): FunctionCallSite {
       .map(unwrapNode)
       .flatMap(arg => (arg?.type === 'NamedArgExpr' ? getTextField(arg.fields, 'name') : [])),
     firstParameter: getParameterNumber(args[0]),
+    hasStoredArgument: ['ColumnRef', 'SubLink'].includes(unwrapNode(withoutHarmlessCast(args[0]))?.type ?? ''),
   };
 }
 

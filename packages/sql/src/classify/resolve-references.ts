@@ -72,6 +72,8 @@ export class ResolvedReferences {
       if (call.name === 'pg_stat_get_numscans') this.facts.add('reads-usage-statistics');
       if (readsServerSetting(call))
         this.callCauses.push(toReason('function-of-server', `${qualifiedName}(${call.constantArguments[0] ?? '…'})`));
+      // No string of the request shows which settings such a command sets.
+      if (call.hasStoredArgument && this.#getUserFunctionEffects(call)?.executesArgument) this.#raise('unknown');
       if (names.has(qualifiedName)) continue;
       names.add(qualifiedName);
       const functionCall = { schema: call.schema, name: call.name };

@@ -1,12 +1,18 @@
 // Finds what may reset a setting in a script that is too long to be analyzed as a whole.
 
+import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import type { LocatedStatement, ScriptResets, SessionEffect } from '../statement/parsed-query.ts';
 import { splitStatements } from '../syntax/statement-ends.ts';
-import { forEachToken } from '../syntax/tokenizer.ts';
+import { forEachToken, type SqlToken, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import type { SqlClassifier } from './classifier.ts';
 
 export const MAX_RESETS = 10_000;
 const SPACE = 32;
+
+function isCodeThatMayReset({ kind, text }: SqlToken): boolean {
+  const code = kind === 'string' && analyzeFunctionSource(text, 'plpgsql');
+  return code && (code.sideEffects === 'unknown' || code.resetSettingNames.size > 0);
+}
 
 /** Replaces each run of comments and whitespace with a space. Returns null if more than `stepBytes` remain. */
 function* removeComments(sql: Uint8Array, stepBytes: number): Generator<void, Uint8Array | null> {
@@ -37,15 +43,19 @@ export function* findScriptResets(
 ): Generator<void, (ScriptResets & { readonly soleCommand: Uint8Array | null }) | null> {
   const commands: LocatedStatement[] = [];
   let first: Uint8Array | null = null;
-  let [index, total] = [-1, 0];
+  let [index, total, isComplete] = [-1, 0, true];
   for (const spans of splitStatements(sql, stepBytes)) {
     for (const { keyword, start, end } of spans) {
       index += 1;
-      if (!['set', 'reset', 'discard'].includes(keyword)) continue;
+      const mayHaveCode = keyword === 'do' || keyword === 'create';
+      if (!mayHaveCode && !['set', 'reset', 'discard'].includes(keyword)) continue;
       const source = sql.subarray(start, end);
       const text = source.length > stepBytes ? yield* removeComments(source, stepBytes) : source;
-      if (text !== null) {
+      if (text === null) isComplete = false;
+      else if (mayHaveCode) isComplete &&= !tokenizeSqlWithSpans(text).some(isCodeThatMayReset);
+      else {
         const statement = classifier.analyze(text).classification.parsed.statements[0]!;
+        isComplete &&= statement.kind !== 'unknown';
         const count = statement.kind === 'session' ? countResets(statement.effect) : 0;
         total += count;
         if (total > MAX_RESETS) return null;
@@ -56,5 +66,5 @@ export function* findScriptResets(
     }
     yield;
   }
-  return { commands, soleCommand: index === 0 ? first : null };
+  return { commands, isComplete, soleCommand: index === 0 ? first : null };
 }

@@ -138,6 +138,8 @@ export type Statement = StatementBase &
 export interface ScriptResets {
   /** The statements that reset one of the client's startup settings. */
   readonly commands: readonly LocatedStatement[];
+  /** False if a further statement, or code within the text, may reset a setting. */
+  readonly isComplete: boolean;
 }
 
 /** A statement with its index in its query, and the byte offset after its last token. */
