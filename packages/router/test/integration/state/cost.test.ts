@@ -179,7 +179,8 @@ describe('G10: lastval() after an INSERT in autocommit mode', () => {
   };
 
   test('works at once while the pool has room', async () => {
-    await Promise.all((await connectClients(12)).map(save));
+    // Routers with the same limit share it, and a new one begins with too small a part.
+    await Promise.all((await connectClients(12, { maxServerConnections: 60 })).map(save));
   });
 
   test('works for new clients of a full pool once it has followed that statement', async () => {
