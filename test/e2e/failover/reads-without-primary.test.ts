@@ -64,6 +64,11 @@ async function freezeWalSenders(direct: pg.Client): Promise<void> {
   freezeProcesses((await direct.query('SELECT pid FROM pg_stat_replication')).rows.map(({ pid }) => pid));
 }
 
+async function waitForCommit(direct: pg.Client): Promise<void> {
+  const waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+  await until('a commit that waits for a standby', async () => (await direct.query(waiting)).rowCount === 1);
+}
+
 /** The replicas still receive WAL. Resolves to a function that lets them replay it. */
 async function freezeReplay(): Promise<() => void> {
   const replicas = await Promise.all(listReplicas().map(({ id }) => connect({ member: id })));
@@ -72,7 +77,8 @@ async function freezeReplay(): Promise<() => void> {
 }
 
 beforeAll(async () => {
-  cluster = await TestCluster.start({ proxy: { workers: 2 } });
+  // Autovacuum's commits wait for no standby. A session that may have seen one on the primary must wait for it.
+  cluster = await TestCluster.start({ proxy: { workers: 2 }, postgres: { autovacuum: 'off' } });
   const client = cluster.client();
   await client.connect();
   await client.query('CREATE TABLE posts (id int); INSERT INTO posts VALUES (0)');
@@ -136,13 +142,14 @@ describe('while the primary is frozen', () => {
 
   test.each(['strong', 'session'])('a floor in WAL that was never sent does not stop a %s reader', async level => {
     const [direct, client] = [await connectToPrimary(), await atLevel(level)];
-    await write(client);
-    await waitForProbe(client);
     await freezeWalSenders(direct);
+    const written = write(client);
+    await waitForCommit(direct);
+    // After a commit through the router, the floor is the end of the WAL. Nothing flushes the record of this row.
     await direct.query('BEGIN');
     await direct.query('INSERT INTO posts VALUES (-1)');
-    // After a commit through the router, the floor is the end of the WAL. This commit writes nothing.
-    await client.query('UPDATE posts SET id = id WHERE false');
+    thawAll();
+    await written;
     await waitForProbe(client);
     await freezeMember();
     expect(await read(client)).toBe(lastId);
@@ -228,8 +235,7 @@ describe('while the primary is frozen', () => {
     await waitForProbe(client);
     await freezeWalSenders(direct);
     const called = client.query('/* understudy:replica */ SELECT record_call()');
-    const waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    await until('the commit', async () => (await direct.query(waiting)).rowCount === 1);
+    await waitForCommit(direct);
     await freezeMember();
     for (const replica of replicas) await replica.query('SELECT pg_wal_replay_resume()');
     await read(reader);
