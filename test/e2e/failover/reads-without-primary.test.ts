@@ -449,6 +449,17 @@ describe('while the primary and a replica are frozen', () => {
     expect(await seen).toBe(lastId);
   });
 
+  // The limit is below the hold timeout, which would also end the wait.
+  test('a read stops waiting for the primary to show what a lost replica has shown', { timeout: 25_000 }, async () => {
+    const reader = await atLevel('eventual');
+    await read(reader);
+    const route = await lastRoute(reader);
+    await Promise.all([freezeMember(), freezeMember(listReplicas().find(({ id }) => route.startsWith(id)))]);
+    await reader.query('BEGIN');
+    await read(reader);
+    expect(await lastRoute(reader)).toContain('may be stale');
+  });
+
   test('a transaction reads at the level of its session, and may then commit but not write', async () => {
     const [reader, writer] = [await atLevel('eventual'), await atLevel('eventual')];
     await Promise.all([read(reader), read(writer)]);

@@ -70,9 +70,11 @@ export function buildTopology(
   const primaryServer = report?.server;
   const replicas = Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []);
   const lacksFeedback = replicas.some(({ id, applyDelayMs }) => !applyDelayMs && reports.get(id)?.lacksFeedback);
+  const point = getPromotionPoint(rule);
   return {
     term: rule.term,
     ...systems,
+    ...(point ? { promotion: { member: rule.primary, point: { timeline: point.timeline, lsn: point.lsn } } } : {}),
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(findOperationRequiringDrain(state)?.fromTerm === rule.term ? { isStopPlanned: true } : {}),

@@ -62,7 +62,19 @@ function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterV
   }
   // Leaving makes the session depend on the primary. While that is away, the replica may be the first to come back.
   const isSilent = replica && nowMs - replica.observedAtMs > view.policy.balance.maxSilenceMs;
-  if (!replica || (isSilent && view.outage.primaryAnswers)) leaveLastReplica(session, view);
+  if (!replica) recordReadOnFormerReplica(session.replicaId!, session, view);
+  else if (isSilent && view.outage.primaryAnswers) leaveLastReplica(session, view);
+}
+
+/**
+ * Records a read that ended while its server was in recovery, and whose position no poll will tell. If that server has
+ * been elected, the read saw nothing past its promotion point, so the session need not wait for the promotion.
+ */
+export function recordReadOnFormerReplica(id: MemberId, session: SessionConsistencyState, view: RouterView): void {
+  const { promotion } = view.topology;
+  if (promotion?.member === id) raiseReadFloor(session, promotion.point, view.topology);
+  else leaveLastReplica(session, view);
+  session.replicaId = null;
 }
 
 /**

@@ -147,6 +147,11 @@ export interface Topology {
    * replay cannot wait, or because VACUUM does not keep the rows that the export needs.
    */
   readonly exportObstacle?: 'no-spare-replica' | 'no-standby-feedback';
+  /** The member that was elected for this term, and where its replay has ended. Absent if that is unknown. */
+  readonly promotion?: {
+    readonly member: MemberId;
+    readonly point: { readonly timeline: number; readonly lsn: Lsn };
+  };
   /** For an external primary, whose `history` is unknown: no older timeline ended after this position. */
   readonly maxForkLsn?: Lsn;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */

@@ -241,6 +241,7 @@ describe('a replica', () => {
       reports: { n1: voter('n1'), n2: voter('n2'), n3: voter('n3') },
     });
     expect(during).toMatchObject({ replicas: [server('n2')], history: [{ timeline: 3, endLsn: 1024n }] });
+    expect(during.promotion).toEqual({ member: 'n1', point: { timeline: 3, lsn: 1024n } });
   });
 
   test('serves no reads until the rule is established, because its data could still be lost', () => {

@@ -450,4 +450,15 @@ describe('a read during an outage', () => {
     // The session may have read on n3 before.
     expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject(on('n3', 'fresh-replica'));
   });
+
+  it.each([
+    ['uses a replica that has reached the promotion point', 'n4', 50n, on('n3', 'fresh-replica')],
+    ['waits for one that has not', 'n4', 51n, { kind: 'wait-replay', floor: { lsn: 51n } }],
+    ['waits for the primary if another member is promoted', 'n5', 50n, { kind: 'hold', reason: 'floor-unknown' }],
+  ])('after its last replica has left for a promotion, %s', (_, member, lsn, expected) => {
+    const view = buildTestView(replicas(), { outage: quorum, primary: absent, causality: at(40n) });
+    const promotion = { member, point: { timeline: 1, lsn } };
+    const session = { ...createSessionConsistencyState(), replicaId: 'n4', replicaProbeId: 1 };
+    expect(route({ ...view, topology: { ...view.topology, promotion } }, {}, session)).toMatchObject(expected);
+  });
 });

@@ -224,6 +224,8 @@ class Connection implements FrameHandler {
   leftovers: ConnectionLeftovers = NO_LEFTOVERS;
   /** Current values of the parameters that the server reports. */
   parameters: ReadonlyMap<string, string> = NO_REPORTED_PARAMETERS;
+  /** True if the server was no replica when it sent the last ReadyForQuery. */
+  hasLeftRecovery: boolean;
   pool: BackendConnectionPool | null = null;
   #owner = NO_OWNER;
   #lender: BackendConnectionOwner | null = null;
@@ -296,6 +298,7 @@ class Connection implements FrameHandler {
       maxAssembledBytes: MAX_MESSAGE_BYTES,
     });
     this.parameters = this.#parametersWhenIdle = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
+    this.hasLeftRecovery = parameters.get('in_hot_standby') === 'off';
     this.cancelKey = key;
     this.salt = salt;
     this.confirmSettings(SettingValueMap.EMPTY);
@@ -749,6 +752,7 @@ class Connection implements FrameHandler {
     if (type === BackendMessageType.parameterStatus) {
       const { name, value } = backend.readParameterStatus(chunk, start, end);
       this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
+      if (name === 'in_hot_standby') this.hasLeftRecovery = value === 'off';
       // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one
       // client's settings to another's, and no client must see the intermediate values.
       if (head?.isInternal) return;

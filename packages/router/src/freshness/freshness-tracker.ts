@@ -39,6 +39,7 @@ import {
   recordCommitByOtherWorker,
   recordOverdueRead,
   recordPrimaryRead,
+  recordReadOnFormerReplica,
   recordReplicaFailure,
   recordReplicaRead,
   recordRequestAbandonedByClient,
@@ -99,11 +100,12 @@ export class FreshnessTracker {
     if (!isWrite) this.#positions.scheduleProbe();
   }
 
-  recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
-    const state = this.#positions.serverStates.get(id);
-    // A server that is no longer polled cannot have been past the end of the primary's WAL, as after a commit.
-    if (state === undefined || id === this.#positions.primaryProber?.server.id)
-      leaveLastReplica(session, this.#positions.view);
+  /** @param hasLeftRecovery True if the server had been promoted when the read ended. No replay position covers it. */
+  recordReplicaRead(id: MemberId, hasLeftRecovery: boolean, session: SessionConsistencyState): void {
+    const { serverStates, primaryProber, view } = this.#positions;
+    const state = serverStates.get(id);
+    if (hasLeftRecovery) leaveLastReplica(session, view);
+    else if (state === undefined || id === primaryProber?.server.id) recordReadOnFormerReplica(id, session, view);
     else recordReplicaRead(state, session);
   }
 

@@ -38,10 +38,11 @@ export function completeRequest(
 ): void {
   const { freshness, stats, statementSampler } = context;
   const { request, connection } = completion;
-  const { member, role } = connection;
+  const { member, role, hasLeftRecovery } = connection;
+  if (hasLeftRecovery) request.progress.recordLeftRecovery();
   state.recordCompletionOn(role);
   const onPrimary = role === 'primary' ? (description ?? describeRequest(request)) : null;
-  if (onPrimary === null) freshness.recordReplicaRead(member, state.consistencyState);
+  if (onPrimary === null) freshness.recordReplicaRead(member, hasLeftRecovery, state.consistencyState);
   else if (!onPrimary.isOnlySetOrShow)
     freshness.recordPrimaryRead(state.consistencyState, onPrimary.mayWrite || state.transactionHasWritten);
   if (onPrimary === null) context.confirmedReads.record(state.unconfirmedReads, member);

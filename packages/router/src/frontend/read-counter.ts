@@ -20,7 +20,7 @@ import type { RouterCounters } from '../stats/counters.ts';
 export interface CountedResponse
   extends Pick<InFlightRequest, 'request' | 'failed'>,
     Partial<Pick<InFlightRequest, 'statusBefore' | 'commandCompleteCount' | 'bindCompleteCount'>> {
-  readonly connection: Pick<BackendConnection, 'member' | 'role'>;
+  readonly connection: Pick<BackendConnection, 'member' | 'role' | 'hasLeftRecovery'>;
 }
 
 export class SessionReadCounter {

@@ -104,6 +104,8 @@ class Progress {
   wasSkipped = false;
   /** The last attempt that has waited too long for its server. */
   lastMove: Extract<AttemptOutcome, { kind: 'moved' }> | null = null;
+  /** `BackendConnection.hasLeftRecovery` at the end of the response, for the clients that share it. */
+  hasLeftRecovery = false;
   /** The time for which the statement has run in attempts that the router stopped for being slow. */
   earlierRunMs = 0;
   /** The server that gets the next attempt, if it can serve the read. */
@@ -209,6 +211,10 @@ class Progress {
   setSkipped(skips: boolean): void {
     if (skips) this.state = { kind: 'skipped' };
     else if (this.isSkipped) this.state = READY;
+  }
+
+  recordLeftRecovery(): void {
+    this.hasLeftRecovery = true;
   }
 
   recordCancel(cause: CancelCause = 'user request'): void {

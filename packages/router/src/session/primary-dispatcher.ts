@@ -80,6 +80,8 @@ export class PrimaryDispatcher {
   #lastTransaction: PrimaryTransaction | null = null;
   /** The progress of the last request that was dispatched here, if a replica might serve that request. */
   #avoidable: RequestProgress | null = null;
+  /** Ends the latest wait for the primary to show what the session has read. */
+  #endConfirmation: (() => void) | null = null;
   #sequenceWait: SequenceWait | null = null;
 
   constructor(
@@ -151,6 +153,7 @@ export class PrimaryDispatcher {
     const entry = inFlight.head;
     const request = entry?.request ?? queue.head;
     if (request?.progress !== this.#avoidable || !this.#canLeaveTransaction) return;
+    this.#endConfirmation?.();
     const connection = backends.primary;
     if (entry === undefined && connection === null)
       return void (backends.isQueuedForPrimary && backends.cancelCheckout());
@@ -220,9 +223,8 @@ export class PrimaryDispatcher {
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
-      if (hidden === 'unknown')
-        return this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, transaction));
-      if (hidden instanceof Promise) return this.#waiter.blockOnCancellable(request, hidden);
+      if (hidden === 'unknown') return this.#confirmReplicaReads(request, transaction);
+      if (hidden instanceof Promise) return this.#awaitConfirmation(request, hidden);
       if (hidden.length === 0) transaction.confirmReplicaReads();
     }
     if (description.concernsOtherClients && last !== undefined) return 'blocked';
@@ -263,13 +265,25 @@ export class PrimaryDispatcher {
     if (!confirmedReads.isInDoubt(reads, mayWrite)) return null;
     if (last !== undefined) return 'blocked';
     const confirmation = confirmedReads.confirm(reads, inFlight.beginOrContinueHold(request, context));
+    return this.#awaitConfirmation(request, confirmation, async reason => {
+      if (reason === null || !mayWrite) return;
+      for (const member of reads.keys()) confirmedReads.forget(reads, member);
+      await this.#waiter.abortStatement(request, replicaReadConflictError(reason));
+    });
+  }
+
+  /** {@link leave} ends this wait. The outcome is then ignored, because it does not cover the session's next reads. */
+  #awaitConfirmation<T>(
+    request: ClientRequest,
+    outcome: Promise<T>,
+    apply?: (outcome: T) => Promise<void> | void,
+  ): DispatchResult {
+    const { promise, resolve, reject } = Promise.withResolvers<{ readonly value: T } | null>();
+    this.#endConfirmation = () => resolve(null);
+    outcome.then(value => resolve({ value }), reject);
     return this.#waiter.blockOnCancellable(
       request,
-      confirmation.then(async reason => {
-        if (reason === null || !mayWrite) return;
-        for (const member of reads.keys()) confirmedReads.forget(reads, member);
-        await this.#waiter.abortStatement(request, replicaReadConflictError(reason));
-      }),
+      promise.then(result => (result === null ? undefined : apply?.(result.value))),
     );
   }
 
@@ -331,14 +345,18 @@ export class PrimaryDispatcher {
   }
 
   /** Waits until the primary shows everything that the transaction has read on replicas, or records that it may not. */
-  async #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): Promise<void> {
+  #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): DispatchResult {
     const { context, inFlight } = this.#components;
     const deadlineAtMs = inFlight.beginOrContinueHold(request, context);
-    for (const { replica } of transaction.replicaReads) {
-      const outcome = await context.commitVisibility.confirm(replica, deadlineAtMs);
-      if (outcome.kind === 'no-primary') return;
-      transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
-    }
+    const confirmations = transaction.replicaReads.map(async ({ replica }) => ({
+      replica,
+      outcome: await context.commitVisibility.confirm(replica, deadlineAtMs),
+    }));
+    return this.#awaitConfirmation(request, Promise.all(confirmations), results => {
+      for (const { replica, outcome } of results)
+        if (outcome.kind !== 'no-primary')
+          transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
+    });
   }
 
   get #canPostponePin(): boolean {
@@ -368,7 +386,7 @@ export class PrimaryDispatcher {
     ) {
       if (connection.isIdle && !this.#preamble.keepsPrimary && !connection.hasEarlyBegin) backends.release(connection);
       return this.findServerForNewWork(request) !== null
-        ? this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, state.transaction))
+        ? this.#confirmReplicaReads(request, state.transaction)
         : this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     }
     const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(plan, connection);
