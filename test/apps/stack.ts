@@ -7,6 +7,8 @@ export interface Stack {
   /** Selects the stack on the command line. */
   readonly name: string;
   readonly software: Software;
+  /** Set if the application limits the revisions of an article, which would change the rows that an edit leaves. */
+  readonly clearHistorySql?: string;
   /** For a stack that misses the targets: the least share of reads on replicas, and the most failed requests. */
   readonly limits?: { readonly replicaShare: number; readonly failuresPerFault: number } | undefined;
   /** Returns the stack's name in the table, with the installed versions. */

@@ -8,6 +8,8 @@ export interface Application {
   write(token: string): Promise<string>;
   /** Makes a script begin its next write in a new process. A stack keeps running. */
   stop(): void;
+  /** Called on the healthy cluster, when no earlier write will be counted again. */
+  forgetWrites?(): Promise<void>;
 }
 
 /**

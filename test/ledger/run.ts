@@ -108,6 +108,7 @@ async function warmUp({ writer, relay, application }: Participant): Promise<void
     return successes === WARM_UP_WRITES;
   };
   await until(`a write of ${writer.name}`, write, undefined, () => outcome);
+  await application.forgetWrites?.();
   relay.reset();
 }
 
@@ -227,6 +228,7 @@ class LedgerRun {
       const error = result === COMMITTED ? wrong : result;
       if (error !== null) laterErrors.push(error);
       isFailureStored ||= wrong !== null;
+      await participant.application.forgetWrites?.();
     }
     const wereLaterWritesRefused = !hasFailedInTransaction && relay.refusals > refusals && !isFailureStored;
     if (laterErrors.length > 0) await reconnect(participant);

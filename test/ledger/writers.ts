@@ -39,6 +39,7 @@ const fromStack = (stack: Stack): Writer => ({
       await work({
         write: text => application.update({ id, title, text }).then(() => COMMITTED, String),
         stop: () => undefined,
+        forgetWrites: async () => void (stack.clearHistorySql && (await site.runAsSuperuser(stack.clearHistorySql))),
       });
     });
   },
