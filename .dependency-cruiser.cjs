@@ -20,13 +20,13 @@ const PACKAGES = {
 
 /** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
 const LAYERS = {
-  'core/src': 'activity import archive wal failover continuity routing schemas cluster',
+  'core/src': 'activity declarations import archive wal failover continuity routing schemas cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
   'sql/src': 'classify catalog transaction fingerprint replay statement builtins syntax',
   'router/src':
     'session continuity replay speculation frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli supervisor kubernetes operations provision machine settings status cluster-dir tour api proxy-process certificates log',
+    'testing cli supervisor kubernetes operations provision declarations machine settings status cluster-dir tour api proxy-process certificates log',
   'agent/src': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'postgres/src': 'import inspection rewind datadir instance script config formats client install',

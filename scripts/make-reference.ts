@@ -14,8 +14,11 @@ import {
   getSettingScope,
   isServiceSetting,
   isVerboseEvent,
+  SETTINGS,
   type SettingKey,
+  withSettings,
 } from '@understudy/core/cluster';
+import { describeDeclarationKeys } from '@understudy/core/declarations';
 import {
   describeRouteReason,
   getRouteAdvice,
@@ -56,6 +59,7 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['events.md', eventsPage()],
     ['runbook.md', runbookPage()],
     ['reference/configuration.md', configurationPage()],
+    ['reference/understudy.schema.json', configurationSchema()],
     ['reference/cli.md', cliPage()],
     ['reference/metrics.md', metricsPage()],
     ['reference/read-reasons.md', readReasonsPage()],
@@ -77,6 +81,28 @@ function responseSchemas(): string {
     skipTypeCheck: true,
   }).createSchema('ApiResponses');
   return `${JSON.stringify(properties, null, 2)}\n`;
+}
+
+/** The JSON Schema for editors. It checks the names of all settings, and the values of those with a list of choices. */
+function configurationSchema(): string {
+  const toObject = (properties: object): object => ({
+    type: ['object', 'null'],
+    properties,
+    additionalProperties: false,
+  });
+  const leaves = describeSettings().map(({ key, description }) => {
+    const { type, default: value } = SETTINGS[key];
+    const choices = Array.isArray(type) ? { enum: value === null ? [...type, null] : type } : {};
+    return [key, { description, ...choices }] as const;
+  });
+  const entries = Object.entries(withSettings<Record<string, object>>({}, leaves));
+  const settings = entries.map(([key, each]) => [key, Object.hasOwn(SETTINGS, key) ? each : toObject(each)]);
+  const schema = {
+    $schema: 'https://json-schema.org/draft/2020-12/schema',
+    title: 'understudy.yaml, and the file of understudy apply',
+    ...toObject({ ...describeDeclarationKeys(), ...Object.fromEntries(settings) }),
+  };
+  return `${JSON.stringify(schema, null, 2)}\n`;
 }
 
 function page(title: string, introduction: string, body: readonly string[]): string {
@@ -183,7 +209,7 @@ function configurationPage(): string {
   const introduction = [
     'Common settings are flags of `up`. All can be set in the environment, or in `understudy.yaml` (or another file: `--config` or `UNDERSTUDY_CONFIG`). Flags win over the',
     'environment, and the environment wins over the file. Unknown keys are errors. `failover.leaseMs` is the key `leaseMs` in the group `failover`.',
-    '[`understudy config set`](../operating/settings-and-restarts.md) changes the cluster-wide settings. Each heading says who uses its settings, and when a change applies.',
+    '[`understudy config set`](../operating/settings-and-restarts.md) changes the cluster-wide settings. The keys `roles` and `databases` have [their own page](declarations.md). Each heading says who uses its settings, and when a change applies.',
   ].join('\n');
   const groups = new Map<string, string[]>();
   for (const { key, description, default: value, values } of describeSettings()) {

@@ -57,6 +57,9 @@ export class FakeCluster implements ClusterFacade {
     stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
     reconnect: async () => ({ message: 'Closed 0 pooled backends.' }),
   };
+  readonly declarations: ClusterFacade['declarations'] = {
+    apply: async () => ({ changes: [], remaining: [], notes: [] }),
+  };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
     indexStatistics: async () => ({ indexes: [], missingMembers: [] }),

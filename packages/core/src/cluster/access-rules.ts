@@ -93,3 +93,36 @@ export function decideConfiguredAccess(
   if (configured === null || configured === (text ?? '')) return null;
   return { text: configured || null, textBeforeFile: textBeforeFile === undefined ? text : textBeforeFile };
 }
+
+/** Digests of the access rules in files: those that were applied last, and those that the last start had. */
+export interface DeclaredAccess {
+  readonly applied?: string | undefined;
+  readonly started?: string | undefined;
+}
+
+/**
+ * Decides whether a start applies its `accessRules`, and returns the next record. Rules that a start or `understudy
+ * apply` has had last are not applied again, because the present ones are then an operator's later work. `configured`
+ * is the digest of a text, or as for {@link decideConfiguredAccess}.
+ */
+export function decideStartAccess(
+  record: DeclaredAccess | undefined,
+  configured: string | false | null,
+): { readonly applies: boolean; readonly record: DeclaredAccess | undefined } {
+  if (configured === null) return { applies: false, record };
+  if (configured === false) return { applies: true, record: record?.started === undefined ? record : undefined };
+  if (configured === record?.started) return { applies: false, record };
+  return { applies: configured !== record?.applied, record: { applied: configured, started: configured } };
+}
+
+/** Returns why these rules must not be used, as a clause, or null if they admit somebody. */
+export function findLockOut(rules: readonly AccessRule[]): string | null {
+  const first = rules.find(
+    rule =>
+      rule.method !== 'reject' ||
+      (rejectsEverywhere(rule) && [rule.databases, rule.roles].every(list => list.some(({ kind }) => kind === 'all'))),
+  );
+  return first === undefined || first.method === 'reject'
+    ? "they would lock out every client, including Understudy's own commands"
+    : null;
+}

@@ -135,6 +135,21 @@ export const ERROR_CATALOG = {
     action: 'Correct it. Nothing was started.',
     exit: 'usage',
   },
+  'bad-declarations': {
+    message: '{path} cannot be applied:{problems}',
+    action: 'Correct it. Nothing was changed.',
+    exit: 'usage',
+  },
+  'apply-unfinished': {
+    message: 'The cluster does not match the file yet. These steps are left:{remaining}',
+    action: 'Remove the cause and run the same command again. It continues where it stopped.',
+    exit: 'error',
+  },
+  'apply-refused': {
+    message: 'Roles and databases cannot be changed here, because {why}.',
+    action: 'Apply the file to the cluster that takes writes. Nothing was changed.',
+    exit: 'refused',
+  },
   'bad-setting': {
     message: 'The setting was refused: {why}.',
     action: 'Nothing was changed. `understudy config get NAME` shows the current value.',

@@ -28,6 +28,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'router-warning': 'warn',
   'start-failed': 'warn',
   'action-failed': 'warn',
+  'declarations-differ': 'warn',
   'sequences-not-advanced': 'warn',
   // Internal steps. `understudy events` lists them only with --verbose.
   promised: 'debug',

@@ -83,6 +83,8 @@ export const EVENT_KINDS = {
   'secrets-rotated': 'The cluster has switched to new passwords for its own roles, and to a new token.',
   'access-changed': "The cluster's access rules were changed with `understudy config access`.",
   'settings-changed': "The cluster's PostgreSQL settings were changed with `understudy config` or ALTER SYSTEM.",
+  'declarations-applied': "A file's roles, databases or privileges were applied. The message lists the changes.",
+  'declarations-differ': 'A start has found differences from the declarations of its file, and has left them alone.',
   'settings-reloaded': 'The router applied changed settings or certificates without a restart.',
   'router-warning': 'The router noticed something that an operator should know.',
   'router-recovered': 'The router, or one of its workers, accepts clients again after it had exited.',

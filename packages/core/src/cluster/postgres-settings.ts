@@ -81,6 +81,36 @@ const MANAGED_SETTINGS: Readonly<Record<string, ManagedSettingReason>> = {
   include_dir: 'directive',
 };
 
+/** The managed settings that have the same value on every server. A file may repeat these. */
+export const FIXED_SETTINGS = {
+  password_encryption: 'scram-sha-256',
+  lc_messages: 'C',
+  fsync: 'on',
+  full_page_writes: 'on',
+  synchronous_commit: 'on',
+  wal_level: 'logical',
+  wal_log_hints: 'on',
+  hot_standby: 'on',
+  max_wal_senders: '32',
+  max_replication_slots: '32',
+  wal_receiver_status_interval: '1s',
+  recovery_target_timeline: 'latest',
+  restore_command: '',
+  restart_after_crash: 'off',
+  idle_replication_slot_timeout: '0',
+} as const;
+
+const BOOLEAN_SPELLINGS: Readonly<Record<string, readonly string[]>> = {
+  on: ['true', 'yes', '1'],
+  off: ['false', 'no', '0'],
+};
+
+function isFixedValue(name: string, value: unknown): boolean {
+  if (!Object.hasOwn(FIXED_SETTINGS, name) || typeof value !== 'string') return false;
+  const fixed = FIXED_SETTINGS[name as keyof typeof FIXED_SETTINGS].toLowerCase();
+  return [fixed, ...(BOOLEAN_SPELLINGS[fixed] ?? [])].includes(value.toLowerCase());
+}
+
 /** Returns true if Understudy manages this setting itself. `name` must be lower case. */
 export function isManagedSetting(name: string): boolean {
   return Object.hasOwn(MANAGED_SETTINGS, name);
@@ -123,11 +153,13 @@ export function validatePostgresSetting(name: string, value: string): string | n
 
 /**
  * Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to
- * reject.
+ * reject. A managed setting that has Understudy's own value is left out.
  */
 export function normalizePostgresSettings(settings: Readonly<Record<string, unknown>>): Record<string, unknown> {
   return Object.fromEntries(
-    Object.entries(settings).map(([name, value]) => [name.toLowerCase(), toSettingText(value)]),
+    Object.entries(settings)
+      .map(([name, value]) => [name.toLowerCase(), toSettingText(value)] as const)
+      .filter(([name, value]) => !isFixedValue(name, value)),
   );
 }
 

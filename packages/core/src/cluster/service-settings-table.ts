@@ -81,7 +81,7 @@ export const SERVICE_SETTINGS_TABLE = {
     default: null,
     scope: 'memberStart',
     description:
-      'Access rules that the member gives to the cluster at each start. "" removes them, and false restores those from before the first such text.',
+      'Access rules that a start gives to the cluster if they have changed, also that of `understudy up`. "" removes them, and false restores those from before the first such text.',
   },
   statefulSets: {
     type: 'membersByName',

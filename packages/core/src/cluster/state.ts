@@ -6,7 +6,7 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
-import type { ClusterAccess } from './access-rules.ts';
+import type { ClusterAccess, DeclaredAccess } from './access-rules.ts';
 import { type CopyProgress } from './copy-progress.ts';
 import type { Lsn } from './lsn.ts';
 import { type MajorUpgrade } from './major-upgrade.ts';
@@ -169,7 +169,8 @@ export interface ClusterState {
   readonly postgres?: ClusterSettings | undefined;
   /** Absent until the first `understudy config access set`. */
   readonly access?: ClusterAccess | undefined;
-  /** A SCRAM verifier of the password that was last taken from a member's `application.passwordFile`. */
+  readonly declaredAccess?: DeclaredAccess | undefined;
+  /** Only read: a SCRAM verifier of `application.passwordFile`, in a cluster that has no record of its declarations. */
   readonly applicationVerifier?: string | undefined;
   readonly settings?: SharedSettings | undefined;
   /** The proxies that should be running. Absent until the first has started. See proxy-roster.ts. */

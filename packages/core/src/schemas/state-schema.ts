@@ -256,6 +256,7 @@ const schema = z.looseObject({
       textBeforeFile: z.string().nullable().optional(),
     })
     .optional(),
+  declaredAccess: z.looseObject({ applied: z.string().optional(), started: z.string().optional() }).optional(),
   applicationVerifier: z.string().optional(),
   archive: z
     .looseObject({

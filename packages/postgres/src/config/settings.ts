@@ -3,6 +3,7 @@
 
 import {
   computeMemorySettings,
+  FIXED_SETTINGS,
   type PostgresLogFormat,
   type PostgresSettings,
   parseAnyApplicationName,
@@ -102,7 +103,7 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   locale: null,
   memoryBytes: 512 * 1024 ** 2,
   logFormat: 'stderr',
-  walLevel: 'logical',
+  walLevel: FIXED_SETTINGS.wal_level,
   maxWalMb: 2048,
   slotWalKeepMb: 4096,
   walKeepMb: 128,
@@ -200,7 +201,10 @@ export function sourceTlsConnectionOptions({ mode, rootCert, cert, key }: Source
 }
 
 /** The hot standby limits that Understudy sets. The others have the built-in defaults of the PostgreSQL version. */
-export const HOT_STANDBY_DEFAULTS = { max_connections: '200', max_wal_senders: '32' } as const;
+export const HOT_STANDBY_DEFAULTS: Readonly<Record<'max_connections' | 'max_wal_senders', string>> = {
+  max_connections: '200',
+  max_wal_senders: FIXED_SETTINGS.max_wal_senders,
+};
 
 /**
  * The file with the settings of the server that the cluster was copied from. It is in the data directory, so every
@@ -257,35 +261,36 @@ export function renderUnderstudyConf(
   passfile: string,
 ): string {
   const { upstream } = replication;
+  const fixed = (name: keyof typeof FIXED_SETTINGS): [string, string] => [name, FIXED_SETTINGS[name]];
   const lines: [string, string][] = [
     ['listen_addresses', settings.listenAddress],
     ['port', String(settings.port)],
-    ['password_encryption', 'scram-sha-256'],
-    ['lc_messages', 'C'],
+    fixed('password_encryption'),
+    fixed('lc_messages'),
     ['logging_collector', settings.logFormat === 'stderr' ? 'off' : 'on'],
     ['log_destination', [...new Set(['stderr', settings.logFormat])].join(', ')],
-    ['fsync', 'on'],
-    ['full_page_writes', 'on'],
-    ['synchronous_commit', 'on'],
+    fixed('fsync'),
+    fixed('full_page_writes'),
+    fixed('synchronous_commit'),
     ['wal_level', settings.walLevel],
-    ['wal_log_hints', 'on'],
-    ['hot_standby', 'on'],
+    fixed('wal_log_hints'),
+    fixed('hot_standby'),
     ['max_wal_senders', HOT_STANDBY_DEFAULTS.max_wal_senders],
-    ['max_replication_slots', '32'],
+    fixed('max_replication_slots'),
     ['wal_keep_size', `${settings.walKeepMb}MB`],
-    ['wal_receiver_status_interval', '1s'],
+    fixed('wal_receiver_status_interval'),
     ['tcp_keepalives_idle', String(PEER_TIMES.idleMs / 1000)],
     ['tcp_keepalives_interval', '1'],
     ['tcp_keepalives_count', String(PEER_TIMES.serverUnansweredMs / 1000)],
-    ['recovery_target_timeline', 'latest'],
+    fixed('recovery_target_timeline'),
     // During an election, a replica must stop receiving WAL so that its reported position is final. The replica must
     // not fetch WAL from an archive either.
-    ['restore_command', ''],
+    fixed('restore_command'),
     ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
     // An automatic restart after a backend crash would reset shared memory without the agent noticing. That would lose
     // the last received WAL position and the flag that makes commits wait for standbys. With this setting the
     // postmaster exits instead, and the agent notices at once.
-    ['restart_after_crash', 'off'],
+    fixed('restart_after_crash'),
     ['synchronous_standby_names', renderSynchronousStandbyNames(replication.synchronousNames)],
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
     ['primary_slot_name', upstream?.slotName ?? ''],
@@ -320,7 +325,7 @@ export function renderUnderstudyConf(
   // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL
   // always considers those slots idle. If the archive were unreachable for long, an idle timeout would invalidate the
   // slots, and WAL that is not archived yet would be lost.
-  if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
+  if (major >= 18) lines.push(fixed('idle_replication_slot_timeout'));
   const text = renderConfFile('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
   return `${REPLICATION_SETTINGS_LINE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }

@@ -257,8 +257,8 @@ const ITERATIONS = 4096;
  * Returns a SCRAM verifier with a random salt. Putting a verifier in a statement, instead of the password, keeps the
  * password out of the server log.
  */
-export function createScramVerifier(password: string): string {
-  return formatScramVerifier(deriveScramVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
+export function createScramVerifier(password: string, iterations: number = ITERATIONS): string {
+  return formatScramVerifier(deriveScramVerifier(password, randomBytes(SALT_BYTES), iterations));
 }
 
 /** True if the stored SCRAM verifier belongs to this password. */

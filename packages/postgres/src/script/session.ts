@@ -35,14 +35,19 @@ export class ScriptSession {
 
   /**
    * Runs the script to its end or to `\quit`. `onError` gets the error of each item, and throws to stop the script.
-   * Errors of the input always stop it.
+   * Errors of the input always stop it, and so do those of `beforeItem`.
    */
-  async runScript(input: ScriptInput, onError: (error: unknown) => void): Promise<void> {
+  async runScript(
+    input: ScriptInput,
+    onError: (error: unknown) => void,
+    beforeItem?: (text: string) => Promise<void>,
+  ): Promise<void> {
     for (;;) {
       const line = await input.readLine();
       if (line?.includes('\0')) throw new ScriptError('this is not an SQL script; a custom dump needs pg_restore');
       this.splitter.hasStandardStrings = this.#connection.hasStandardStrings;
       for (const item of line === null ? this.splitter.finish() : this.splitter.scanLine(line)) {
+        await beforeItem?.(item.text);
         if ((await this.runItem(item, input).catch(onError)) === 'quit') return void this.splitter.finish();
       }
       if (line === null) return;

@@ -15,6 +15,7 @@ import * as z from 'zod';
 import { addAccessRoutes } from './access.ts';
 import { addActivityRoutes } from './activity.ts';
 import { addDashboardRoutes } from './dashboard.ts';
+import { addDeclarationRoutes } from './declarations.ts';
 import { addErrorHandlers, toErrorResponse } from './errors.ts';
 import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
 import { addExtensionRoutes } from './extensions.ts';
@@ -81,6 +82,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   addExtensionRoutes(app, facade);
   addActivityRoutes(app, facade);
   addAccessRoutes(app, facade);
+  addDeclarationRoutes(app, facade);
   addTestingRoutes(app, facade);
   addTourRoutes(app, facade);
   addDashboardRoutes(app, facade, options.dashboardDirectory, guardedPaths.length > 0);

@@ -8,6 +8,7 @@ import type { StatementSample } from '@understudy/core/routing';
 import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { EtcdNodeStatus } from '@understudy/store/etcd';
 import type {
+  ApplyResult,
   IndexStatisticsResponse,
   OperationResult,
   SettingsResponse,
@@ -66,6 +67,7 @@ export interface ClusterFacade {
   readonly access: AccessController;
   readonly activity: ActivityController;
   readonly extensions: ExtensionsController;
+  readonly declarations: DeclarationsController;
   readonly testing: TestingController;
   /** The bearer token that operations require. */
   readonly token: string;
@@ -140,6 +142,26 @@ export interface KillPrimaryOptions {
   readonly replica?: MemberId;
   /** If given, the primary first stops sending WAL, as if its network had failed, and is killed once this resolves. */
   readonly whileSendingNoWal?: () => Promise<unknown>;
+}
+
+/** A role's password, or why its source could not be read. */
+export interface DeclaredPassword {
+  readonly role: string;
+  readonly password?: string | undefined;
+  readonly failure?: string | undefined;
+}
+
+export interface ApplyRequest {
+  readonly text: string;
+  /** The file's name, for messages. */
+  readonly name: string;
+  readonly passwords: readonly DeclaredPassword[];
+  readonly dryRun: boolean;
+}
+
+export interface DeclarationsController {
+  /** Throws `bad-config`, `bad-declarations`, `apply-refused` or `timed-out`, before any change. */
+  apply(request: ApplyRequest, timeoutMs: number): Promise<ApplyResult>;
 }
 
 export interface AddExtensionRequest {

@@ -3,6 +3,7 @@
 import * as z from 'zod';
 import { accessChangeSchema } from './access.ts';
 import { reconnectSchema, stopActivitySchema } from './activity.ts';
+import { applySchema } from './declarations.ts';
 import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
@@ -238,6 +239,12 @@ function operationPaths(): Json {
     },
     '/extensions': {
       post: change('Install, preload and create an extension.', addExtensionSchema),
+    },
+    '/apply': {
+      post: {
+        ...change("Make the roles, databases, privileges and access rules match a file's declarations.", applySchema),
+        responses: listResponses('Apply', 'The changes. The work is complete only if `remaining` is empty.'),
+      },
     },
     '/access': {
       get: read("The cluster's access rules.", 'Access', 'The rules, or null if there are none.'),

@@ -199,11 +199,12 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
 /** Returns the middleware that rejects cross-site requests, requires the token, and limits the body. */
 export function createOperationGuards(
   facade: Pick<ClusterFacade, 'token'>,
+  maxBodyBytes: number = BODY_LIMIT_BYTES,
 ): readonly [MiddlewareHandler, MiddlewareHandler, MiddlewareHandler] {
   return [
     rejectCrossSiteRequests(),
     requireToken(facade),
-    bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: throwBodyTooLarge }),
+    bodyLimit({ maxSize: maxBodyBytes, onError: () => throwBodyTooLarge(maxBodyBytes) }),
   ];
 }
 
@@ -227,8 +228,8 @@ export function buildRestartRequest(id: MemberId | null, all: boolean): RestartR
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };
 }
 
-function throwBodyTooLarge(): never {
-  throw new UnderstudyError('bad-request', { why: `the body is larger than ${BODY_LIMIT_BYTES} bytes` });
+function throwBodyTooLarge(maxBytes: number): never {
+  throw new UnderstudyError('bad-request', { why: `the body is larger than ${maxBytes} bytes` });
 }
 
 /** Reads and validates the request's JSON body. Throws `bad-request`. */

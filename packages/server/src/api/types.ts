@@ -42,6 +42,7 @@ export interface ApiResponses {
   readonly Tour: TourStatus;
   readonly TourChapter: TourChapter;
   readonly OperationResult: OperationResult;
+  readonly Apply: ApplyResult;
   readonly Error: ErrorResponse;
 }
 
@@ -488,6 +489,16 @@ export interface OperationResult {
   readonly member: MemberId | null;
   /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
   readonly term: Integer | null;
+}
+
+/** The response of POST /apply. The cluster was seen to match the file if nothing remains. */
+export interface ApplyResult {
+  /** What was done, or what a dry run would do. */
+  readonly changes: readonly string[];
+  /** The steps that are left, each with its failure. */
+  readonly remaining: readonly string[];
+  /** What the cluster has beyond the file, and was left alone. */
+  readonly notes: readonly string[];
 }
 
 export interface MajorUpgradeStatus extends Pick<MajorUpgrade, 'step' | 'from' | 'to' | 'warnings' | 'failure'> {

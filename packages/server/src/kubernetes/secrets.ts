@@ -140,6 +140,11 @@ async function createEtcdSecrets(hosts: readonly string[], nowMs: number): Promi
 
 const toTlsData = ({ cert, key }: CertificateWithKey): SecretData => ({ 'tls.crt': cert, 'tls.key': key });
 
+/** Resolves to the key `password` of a Secret, or to null. Throws `kubernetes-failed`. */
+export async function readPasswordSecret(name: string): Promise<string | null> {
+  return (await readSecret(name))?.data['password'] ?? null;
+}
+
 async function readSecret(name: string): Promise<{ resourceVersion: string; data: SecretData } | null> {
   const secret = await callKubernetes<{ metadata: { resourceVersion: string }; data?: SecretData }>(
     'GET',

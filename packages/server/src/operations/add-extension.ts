@@ -1,27 +1,20 @@
 // Implements `understudy extension add`. Each step is skipped if it is done, so the command can be repeated.
 
-import {
-  getInternalSessionSettings,
-  PostgresError,
-  type PostgresSettings,
-  UnderstudyError,
-} from '@understudy/core/cluster';
-import { listPreloadedLibraries } from '@understudy/core/import';
+import { PostgresError, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { type Connection, type Endpoint, getFirstRow, queryOnce, withConnection } from '@understudy/postgres/client';
-import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
-import {
-  findCondaPackage,
-  getLibraryName,
-  guessDebianPackage,
-  isKnownLibrary,
-  listPreloadedNames,
-  needsPreload,
-  withPreloadedLibrary,
-} from '@understudy/sql/extensions';
+import { getLibraryName, isKnownLibrary, listPreloadedNames, needsPreload } from '@understudy/sql/extensions';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
+import {
+  createExtensionMissingError,
+  findExtensionInstaller,
+  findPreloadSettings,
+  formatExtensionSessionSql,
+  hasExtensionFiles,
+  listSharedLibraries,
+} from '../provision/extension-files.ts';
 import type { ClusterSettingsController } from './cluster-settings.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
@@ -61,11 +54,23 @@ export async function addExtension(
   }
 }
 
+/** Returns what {@link addExtension} would do before the creation, as phrases. Throws as its dry run does. */
+export async function planExtension(
+  deps: AddExtensionDeps,
+  name: string,
+  database: string,
+): Promise<readonly string[]> {
+  const adder = new ExtensionAdder(deps, { name, database, dryRun: true }, QUERY_TIMEOUT_MS);
+  await adder.run();
+  return adder.steps;
+}
+
 class ExtensionAdder {
   readonly #deps: AddExtensionDeps;
   readonly #request: AddExtensionRequest;
   readonly #timeoutMs: number;
-  readonly #steps: string[] = [];
+  /** What has preceded the creation, or would. */
+  readonly steps: string[] = [];
 
   constructor(deps: AddExtensionDeps, request: AddExtensionRequest, timeoutMs: number) {
     this.#deps = deps;
@@ -87,7 +92,7 @@ class ExtensionAdder {
     await this.#installIfMissing();
     if (needsPreload(name)) await this.#preload();
     if (dryRun)
-      return `Would ${[...this.#steps, `create it in the database ${database}`].join(', then ')}. Nothing was changed.`;
+      return `Would ${[...this.steps, `create it in the database ${database}`].join(', then ')}. Nothing was changed.`;
     const doubtful = await this.#createAndCheck().catch(async (error: Error) => {
       if (needsPreload(name) || !error.message.includes('shared_preload_libraries')) throw error;
       await this.#preload();
@@ -115,7 +120,9 @@ class ExtensionAdder {
         { ...urls.memberEndpoint(member), ...options },
         { timeoutMs: 2 * CHECK_TIMEOUT_MS },
         async connection => {
-          await connection.query(`${this.#sessionSql}; SET search_path = pg_catalog; SET role = none`);
+          await connection.query(
+            `${formatExtensionSessionSql(this.#deps.installation)}; SET search_path = pg_catalog; SET role = none`,
+          );
           const hasReplayed = async (): Promise<true | null> => (await hasExtension(connection, name)) || null;
           if (!(await pollUntil(hasReplayed, { intervalMs: 50, timeoutMs: CHECK_TIMEOUT_MS })))
             throw fail('has not replayed its creation yet');
@@ -137,74 +144,45 @@ class ExtensionAdder {
   }
 
   async #step(description: string, perform: () => Promise<unknown>): Promise<void> {
-    this.#steps.push(description);
+    this.steps.push(description);
     if (!this.#request.dryRun) await perform();
   }
 
   async #installIfMissing(): Promise<void> {
     const { name, dryRun } = this.#request;
-    const { provider, account } = this.#deps.installation;
+    const { installation } = this.#deps;
     if ((await this.#listMembersWithoutFiles()).length === 0) return;
-    const environment = findOwnCondaEnvironment(provider.binDirectory, provider.version.major, account);
-    const condaPackage = findCondaPackage(name);
-    if (environment !== null && condaPackage !== null) {
-      await this.#step(`install ${condaPackage} from conda-forge`, () =>
-        installCondaPackage(environment, condaPackage),
-      );
+    const installer = findExtensionInstaller(installation, name);
+    if (installer !== null) {
+      await this.#step(installer.description, installer.install);
       if (dryRun) return;
     }
     const members = await this.#listMembersWithoutFiles();
-    if (members.length === 0) return;
-    const debianAdvice = `\`apt-get install ${guessDebianPackage(name, provider.version.major)}\`, or similar`;
-    const advice =
-      environment !== null && condaPackage !== null
-        ? 'Run this command on the machine of each of these members.'
-        : environment !== null
-          ? `No package for it is known in conda-forge. Install it into ${environment}, or use your system's PostgreSQL with ${debianAdvice}.`
-          : provider.kind === 'embedded'
-            ? `The PostgreSQL from npm has only the contrib extensions. Start the cluster with --provider ${condaPackage === null ? 'system' : 'conda'}.`
-            : `Install its package there: ${debianAdvice}.`;
-    throw new UnderstudyError('extension-missing', { name, members: members.join(', '), advice });
+    if (members.length > 0) throw createExtensionMissingError(installation, name, members.join(', '));
   }
 
   async #listMembersWithoutFiles(): Promise<readonly string[]> {
     const { context, urls } = this.#deps;
-    const sql = `SELECT FROM pg_catalog.pg_available_extensions WHERE name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(this.#request.name)}`;
     const missing: string[] = [];
-    for (const member of context.status.members) {
-      const [rows] = await queryOnce(urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, sql);
-      if (rows?.length === 0) missing.push(member.id);
-    }
+    for (const member of context.status.members)
+      if (!(await hasExtensionFiles(urls.memberEndpoint(member), this.#request.name))) missing.push(member.id);
     return missing;
   }
 
   async #preload(): Promise<void> {
     const { context, settings, rollingRestart } = this.#deps;
-    const { name, database } = this.#request;
+    const { name } = this.#request;
     const sql = `SELECT pg_catalog.current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_catalog.pg_file_settings
-        WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured;
-        SELECT pg_catalog.unnest(requires) AS name FROM pg_catalog.pg_available_extension_versions v JOIN pg_catalog.pg_available_extensions e ON e.name OPERATOR(pg_catalog.=) v.name
-        WHERE e.name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(name)} AND version OPERATOR(pg_catalog.=) default_version`;
-    const options = { timeoutMs: QUERY_TIMEOUT_MS };
-    const [values, required = []] = await queryOnce<'running' | 'name'>(this.#primary, options, sql);
+        WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured`;
+    const [values] = await queryOnce<'running'>(this.#primary, { timeoutMs: QUERY_TIMEOUT_MS }, sql);
     const { running, configured } = getFirstRow(values);
-    const librariesIn = (value: string): readonly string[] =>
-      listPreloadedLibraries([{ name: 'shared_preload_libraries', value }]);
     const isPending = context.status.members.some(member =>
       member.pendingRestart?.includes('shared_preload_libraries'),
     );
-    if (librariesIn(running).includes(name) && !isPending) return;
+    if (listSharedLibraries(running).includes(name) && !isPending) return;
     // A cluster that cannot restart without losing its protection must not be left with a pending setting.
     context.check({ kind: 'restart', which: { kind: 'all' } });
-    // A library may refuse to load before that of an extension that it requires, as pg_stat_kcache does.
-    const added = [...required.map(each => each.name).filter(needsPreload), name];
-    const changes: PostgresSettings = {
-      shared_preload_libraries: added.reduce(
-        (value, library) => withPreloadedLibrary(librariesIn(value), library),
-        configured ?? running,
-      ),
-      ...(name === 'pg_cron' && { 'cron.database_name': database }),
-    };
+    const changes = await findPreloadSettings(this.#primary, this.#request, configured ?? running);
     await this.#step('add it to shared_preload_libraries and restart the servers one after the other', async () => {
       await settings.change(changes, false, this.#timeoutMs);
       await rollingRestart.run({ kind: 'restart', which: { kind: 'pending' } }, this.#timeoutMs);
@@ -226,15 +204,9 @@ class ExtensionAdder {
     // The database's own search path decides the extension's schema.
     const options = { database: this.#request.database, protocol: 'sql', keepsSessionDefaults: true } as const;
     return await withConnection({ ...this.#primary, ...options }, { timeoutMs }, async connection => {
-      await connection.query(this.#sessionSql);
+      await connection.query(formatExtensionSessionSql(this.#deps.installation));
       return await use(connection);
     });
-  }
-
-  /** Overrides the defaults that are meant for applications, such as timeouts. */
-  get #sessionSql(): string {
-    const overrides = Object.entries(getInternalSessionSettings(this.#deps.installation.provider.version.major));
-    return overrides.map(([name, value]) => `SET ${name} = '${value}'`).join('; ');
   }
 
   get #primary(): Endpoint {

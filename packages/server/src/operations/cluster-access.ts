@@ -1,10 +1,13 @@
 // Reads and replaces the cluster's access rules, for `understudy config access`.
 
+import { hash } from 'node:crypto';
 import {
   type AccessChange,
-  type AccessRule,
+  type ClusterState,
   decideConfiguredAccess,
+  decideStartAccess,
   findAccessRule,
+  findLockOut,
   rejectsEverywhere,
   requireFeatures,
   type SoftwareList,
@@ -21,6 +24,8 @@ interface ClusterAccessDeps {
   /** True if the members can recognize a router without a password, by its certificate or by a private socket. */
   readonly canRoutersLogInWithoutPassword: boolean;
 }
+
+const toDigest = (text: string): string => hash('sha256', text, 'base64url');
 
 export class ClusterAccessController implements AccessController {
   readonly #context: OperationContext;
@@ -39,14 +44,42 @@ export class ClusterAccessController implements AccessController {
     return this.#store({ text }, isDryRun, timeoutMs);
   }
 
-  /** Applies the `accessRules` of a member's configuration. Throws unless the cluster then has the wanted rules. */
-  async applyConfigured(configured: string | false | null, timeoutMs: number): Promise<void> {
-    const findChange = (): AccessChange | null => decideConfiguredAccess(this.#context.state.access, configured);
-    const change = findChange();
-    if (change === null) return;
-    await this.#store(change, false, timeoutMs).catch((error: unknown) => {
-      if (findChange() !== null) throw error;
-    });
+  /**
+   * Applies the `accessRules` of a starting service if they are new. Resolves to true if the cluster keeps other rules,
+   * and throws if it should have these but does not.
+   */
+  async applyConfigured(configured: string | false | null, timeoutMs: number): Promise<boolean> {
+    const context = this.#context;
+    const decide = ({ declaredAccess }: ClusterState) =>
+      decideStartAccess(declaredAccess, typeof configured === 'string' ? toDigest(configured) : configured);
+    const findChange = (): AccessChange | null => decideConfiguredAccess(context.state.access, configured);
+    const change = decide(context.state).applies ? findChange() : null;
+    if (change !== null)
+      await this.#store(change, false, timeoutMs).catch((error: unknown) => {
+        if (findChange() !== null) throw error;
+      });
+    // The next start repeats this if it fails.
+    await this.#record(state => decide(state).record).catch(() => undefined);
+    return change === null && findChange() !== null;
+  }
+
+  /** Applies the `accessRules` of `understudy apply`. Resolves to true if they differ from the present ones. */
+  async applyDeclared(text: string, isDryRun: boolean, timeoutMs: number): Promise<boolean> {
+    const differs = text !== (this.read() ?? '');
+    if (differs) await this.replace(text || null, isDryRun, timeoutMs);
+    const applied = toDigest(text);
+    if (!isDryRun)
+      await this.#record(({ declaredAccess: record }) =>
+        record?.applied === applied ? record : { ...record, applied },
+      );
+    return differs;
+  }
+
+  #record(update: (state: ClusterState) => ClusterState['declaredAccess']): Promise<void> {
+    return this.#context.updateState(state => {
+      const declaredAccess = update(state);
+      return declaredAccess === state.declaredAccess ? state : { ...state, declaredAccess };
+    }, "The cluster remembers a file's access rules.");
   }
 
   async #store(wanted: AccessChange, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
@@ -55,7 +88,7 @@ export class ClusterAccessController implements AccessController {
     const sourceRules = wanted.text === null && context.state.standby?.sourceConfiguration?.accessRules;
     const change = sourceRules ? { text: sourceRules } : wanted;
     const { text } = change;
-    const warning = wanted.text === null ? '' : this.#check(parseAccessRules(wanted.text));
+    const warning = ['', ...this.check(wanted.text)].join(' ');
     if (text !== null) requireFeatures(['access-rules'], this.#deps.software());
     if (isDryRun) return context.buildResult(`The change is valid. Nothing was changed.${warning}`);
     await context.updateState(
@@ -81,27 +114,23 @@ export class ClusterAccessController implements AccessController {
     return context.buildResult(`${outcome}${later}${warning}`);
   }
 
-  /** Throws `bad-access-rules`. Returns a warning to append to the result, or an empty string. */
-  #check(rules: readonly AccessRule[]): string {
+  /** Throws `bad-access-rules`. Returns warnings, as sentences. */
+  check(text: string | null): readonly string[] {
+    if (text === null) return [];
+    const rules = parseAccessRules(text);
     const cert = rules.find(({ method }) => method === 'cert');
     if (cert !== undefined && !this.#deps.canRoutersLogInWithoutPassword)
       throw new UnderstudyError('bad-access-rules', {
         why: `line ${cert.line}: with the method cert the router has no password, so the servers must recognize it by \`machineTls\`, or be created by \`understudy up\`. Use scram-sha-256 clientcert=verify-full instead`,
       });
     const decisive = rules.filter(rule => rule.method !== 'reject' || rejectsEverywhere(rule));
-    const first = decisive.find(
-      ({ method, databases, roles }) =>
-        method !== 'reject' || [databases, roles].every(list => list.some(({ kind }) => kind === 'all')),
-    );
-    if (first === undefined || first.method === 'reject')
-      throw new UnderstudyError('bad-access-rules', {
-        why: "they would lock out every client, including Understudy's own commands",
-      });
+    const why = findLockOut(rules);
+    if (why !== null) throw new UnderstudyError('bad-access-rules', { why });
     const user = this.#deps.superuserRole();
     const login = { user, database: 'postgres', isPhysicalReplication: false, isFrom: () => true, groups: [user] };
     const admitsSuperuser = [true, false].some(
       isEncrypted => (findAccessRule(decisive, { ...login, isEncrypted })?.method ?? 'reject') !== 'reject',
     );
-    return admitsSuperuser ? '' : ` No rule admits ${user}, which \`understudy psql\`, \`url\` and \`explain\` use.`;
+    return admitsSuperuser ? [] : [`No rule admits ${user}, which \`understudy psql\`, \`url\` and \`explain\` use.`];
   }
 }

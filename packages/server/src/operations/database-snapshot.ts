@@ -1,7 +1,7 @@
 // Saves the application's database as a template database, and replaces it with a copy of that. The statements go
 // through the router, which then closes its pooled connections to the database, and keeps its idle clients.
 
-import { TESTING_APPLICATION_NAME, UnderstudyError } from '@understudy/core/cluster';
+import { ROUTER_ROLE, TESTING_APPLICATION_NAME, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import { getFirstRow } from '@understudy/postgres/client';
 import pg from 'pg';
@@ -18,6 +18,7 @@ const END_SESSIONS_WAIT_MS = 100;
 const INVALIDATE_CATALOG_SQL = 'DO $$ BEGIN END $$';
 /** The column exists since PostgreSQL 17. */
 const LOGIN_TRIGGER_SQL = `SELECT FROM pg_database d WHERE datname = $1 AND (to_jsonb(d) ->> 'dathasloginevt')::bool`;
+const CLOSED_TO_ROUTER_SQL = `SELECT FROM pg_database WHERE datname = $1 AND NOT has_database_privilege('${ROUTER_ROLE}', oid, 'CONNECT')`;
 
 const quote = pg.escapeIdentifier;
 
@@ -55,6 +56,9 @@ export async function saveSnapshot(
 ): Promise<string> {
   return await withClient(target, 'template1', async client => {
     await client.query(`DROP DATABASE IF EXISTS ${NEXT_SNAPSHOT}`);
+    // The agent would grant this later, and the database would then differ from its snapshot.
+    if ((await client.query(CLOSED_TO_ROUTER_SQL, [databaseOf(target)])).rowCount === 1)
+      await client.query(`GRANT CONNECT ON DATABASE ${quote(databaseOf(target))} TO ${ROUTER_ROLE}`);
     const snapshot = await copyDatabase(client, databaseOf(target), NEXT_SNAPSHOT, '');
     const { rowCount } = await client.query(LOGIN_TRIGGER_SQL, [NEXT_SNAPSHOT]);
     if (rowCount === 0) await inspect(snapshot);

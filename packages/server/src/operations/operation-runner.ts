@@ -43,9 +43,10 @@ import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } f
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
 import { createMemberSource } from './activity.ts';
-import { addExtension } from './add-extension.ts';
+import { type AddExtensionDeps, addExtension } from './add-extension.ts';
 import { requireNoArchivedLoss } from './archive-check.ts';
 import { ClusterAccessController } from './cluster-access.ts';
+import { ClusterDeclarations } from './cluster-declarations.ts';
 import { ClusterSettingsController, type OwnSettingsDeps } from './cluster-settings.ts';
 import { ConnectionUrls, type ConnectionUrlsDeps } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
@@ -103,6 +104,7 @@ export class OperationRunner implements ClusterFacade {
   readonly reads: ReadAdmission;
   readonly activity: ActivityService;
   readonly extensions: ExtensionsController;
+  readonly declarations: ClusterDeclarations;
   readonly testing: TestActionRunner;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
@@ -144,29 +146,40 @@ export class OperationRunner implements ClusterFacade {
       directory: deps.directory,
       ...deps.infrastructureProbes,
     });
-    const parts = {
+    const parts = (): AddExtensionDeps => ({
       context: this.#context,
       urls: this.#urls,
       settings: this.settings,
       rollingRestart: this.#rollingRestart,
-    };
+      installation: deps.installation,
+      owner: deps.secrets().superuserRole,
+    });
     this.activity = new ActivityService({
       routers: deps.listRouters,
       servers: () =>
         this.#context.status.members.map(each => createMemberSource(each.id, this.#urls.memberEndpoint(each))),
     });
     this.extensions = {
-      add: (request, timeoutMs) =>
-        addExtension(
-          { ...parts, installation: deps.installation, owner: deps.secrets().superuserRole },
-          request,
-          timeoutMs,
-        ),
+      add: (request, timeoutMs) => addExtension(parts(), request, timeoutMs),
       statementStatistics: (order, limit) =>
         readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), order, limit),
       indexStatistics: database =>
         readIndexStatistics(this.status().members, member => this.#urls.memberEndpoint(member), database),
     };
+    this.declarations = new ClusterDeclarations({
+      parts,
+      access: this.access,
+      activity: this.activity,
+      onApplied: message =>
+        deps.events.append({
+          kind: 'declarations-applied',
+          member: deps.localMember,
+          message,
+          term: null,
+          atMs: Date.now(),
+          inputs: {},
+        }),
+    });
     this.testing = new TestActionRunner({
       context: this.#context,
       urls: this.#urls,

@@ -1,23 +1,19 @@
-// Creates the data directories of a new, empty cluster, with the application's role and database and the effects of the
-// SQL files of the setting `init`. This happens before the cluster has a state, so no client sees a half-initialized
+// Creates the data directories of a new, empty cluster, with the application's role and database and what
+// `fillInitialData` adds. This happens before the cluster has a state, so no client sees a half-initialized
 // database, and no directory counts as a member's data until all are complete.
 
-import { basename, dirname, join, resolve } from 'node:path';
-import { pipeline, Readable } from 'node:stream';
-import { createGunzip } from 'node:zlib';
-import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { readChunks, syncTree } from '@understudy/os';
-import { readdirSync, statSync } from '@understudy/os/fs';
-import { formatScriptFailure, ScriptInput, type ScriptLogin, ScriptSession } from '@understudy/postgres/client';
+import { dirname, join, resolve } from 'node:path';
+import { type PostgresSettings, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { syncTree } from '@understudy/os';
+import { readdirSync, rm, statSync } from '@understudy/os/fs';
 import type { ServerSpec } from '@understudy/postgres/config';
 import { copyStoppedServer, writeNewDataDirectory } from '@understudy/postgres/datadir';
-import { withLocalServer } from '@understudy/postgres/external';
 import type { MemberPaths } from '@understudy/postgres/formats';
 import { createScramVerifier } from '@understudy/postgres/instance';
 import pg from 'pg';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
-import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
+import { fillInitialData, type InitialContents } from './initial-contents.ts';
 
 const PROGRESS_INTERVAL_MS = 5000;
 
@@ -52,16 +48,16 @@ interface CreationOptions {
 
 /**
  * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down, and
- * all files synced unless the cluster is temporary. Returns true if all replicas have a copy. Throws `init-failed` or
- * another UnderstudyError.
+ * all files synced unless the cluster is temporary. Returns whether all replicas have a copy, and the settings that its extensions need.
+ * Throws `init-failed` or another UnderstudyError.
  */
 export async function createInitialDatabase(
   spec: ServerSpec,
   replicas: readonly MemberPaths[],
-  login: ApplicationLogin,
-  files: readonly string[],
+  contents: InitialContents,
   { progress, isTemporary, signal = new AbortController().signal }: CreationOptions,
-): Promise<boolean> {
+): Promise<{ readonly areCopied: boolean; readonly settings: PostgresSettings }> {
+  const { login, declared, files } = contents;
   const runStep = async <T>(message: string, work: () => Promise<T>): Promise<T> => {
     const report = (state: 'begin' | 'progress' | 'done'): void =>
       progress({ kind: 'step', step: 'initdb', state, message });
@@ -76,17 +72,24 @@ export async function createInitialDatabase(
     ...(login.user === spec.credentials.superuserRole
       ? []
       : [`CREATE ROLE ${user} SUPERUSER LOGIN PASSWORD '${createScramVerifier(login.password)}'`]),
-    ...(login.database === 'postgres' ? [] : [`CREATE DATABASE ${database} OWNER ${user}`]),
+    ...(login.database === 'postgres' || declared?.databases.has(login.database)
+      ? []
+      : [`CREATE DATABASE ${database} OWNER ${user}`]),
   ];
   try {
-    await runStep(`creating the database ${login.database}`, () =>
-      writeNewDataDirectory({ ...spec, signal }, spec.paths.dataDirectory, statements),
-    );
-    if (files.length > 0)
-      await withLocalServer(spec, [], signal, async ({ host, port }, stopSignal) => {
-        for (const file of files)
-          await runStep(`running ${basename(file)}`, () => runInitFile(file, { host, port, ...login }, stopSignal));
-      });
+    let settings: PostgresSettings = {};
+    for (;;) {
+      await runStep(`creating the database ${login.database}`, () =>
+        writeNewDataDirectory({ ...spec, signal }, spec.paths.dataDirectory, statements),
+      );
+      if (files.length === 0 && declared === null) break;
+      // Each attempt preloads more libraries, of which few are known.
+      const needed = await fillInitialData(spec, settings, contents, runStep, signal);
+      if (needed === null) break;
+      settings = needed;
+      const message = `beginning again, with the preloaded libraries ${needed['shared_preload_libraries']}`;
+      await runStep(message, () => rm(spec.paths.dataDirectory, { recursive: true }));
+    }
     const areCopied = await runStep('writing the data to disk', async () => {
       const copies = replicas.map(replica => copyStoppedServer(spec.account, spec.paths, replica, signal));
       const results = await Promise.all(copies);
@@ -94,34 +97,8 @@ export async function createInitialDatabase(
       return results.every(isCopied => isCopied);
     });
     signal.throwIfAborted();
-    return areCopied;
+    return { areCopied, settings };
   } catch (error) {
     throw error instanceof UnderstudyError ? error : toUserError(error, {});
-  }
-}
-
-/** Each file gets a session of its own, because a dump changes settings such as search_path. */
-async function runInitFile(file: string, login: ScriptLogin, signal: AbortSignal): Promise<void> {
-  signal.throwIfAborted();
-  const source = Readable.from(readChunks(file), { objectMode: false, signal });
-  const stream: Readable = file.endsWith('.gz') ? pipeline(source, createGunzip(), () => undefined) : source;
-  // The reader gets the stream's error, even if it occurs before the first read.
-  stream.on('error', () => undefined);
-  const input = new ScriptInput(stream);
-  let session: ScriptSession | undefined;
-  const close = (): void => session?.connection.close();
-  signal.addEventListener('abort', close);
-  try {
-    session = await ScriptSession.open(login, { onResult() {}, onCopyData() {}, onNotice() {} });
-    await session.runScript(input, error => {
-      throw error;
-    });
-    if (session.connection.isInTransaction) throw new Error('the file ends in a transaction that is not committed');
-  } catch (error) {
-    throw new UnderstudyError('init-failed', { file, line: input.lineNumber, why: formatScriptFailure(error) });
-  } finally {
-    signal.removeEventListener('abort', close);
-    close();
-    stream.destroy();
   }
 }

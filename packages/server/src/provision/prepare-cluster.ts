@@ -4,7 +4,14 @@
 import { join } from 'node:path';
 import type { RecoveryStopPoint } from '@understudy/archive';
 import { estimateRestoreBytes } from '@understudy/archive';
-import { type ClusterState, parseArchiveAddress, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  type PostgresSettings,
+  parseArchiveAddress,
+  type Settings,
+  UnderstudyError,
+  withSettingChanges,
+} from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
 import { existsSync, readdirSync, readFileSync, rmSync } from '@understudy/os/fs';
@@ -39,6 +46,7 @@ import {
   selectApplicationLogin,
 } from '../cluster-dir/secrets.ts';
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
+import type { DeclaredFile } from '../declarations/file.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { configureDurability } from '../settings/shared.ts';
 import { assertArchiveNotOwnedByOtherCluster, describeHowToRestore, resolveArchiveSpec } from './archive-config.ts';
@@ -98,6 +106,8 @@ export interface PrepareClusterOptions {
   readonly signal?: AbortSignal;
   /** True if the cluster is never started again after a crash of the machine. Its initial files are then not synced. */
   readonly isTemporary?: boolean | undefined;
+  /** The roles and databases that a new, empty cluster gets. Null if there are none. */
+  readonly declared?: DeclaredFile | null;
 }
 
 /**
@@ -233,7 +243,7 @@ async function createOrResumeCluster(
   paths: ClusterPaths,
   installation: FoundInstallation,
   origin: ResolvedDataOrigin | null,
-  { progress, signal, isTemporary }: PrepareClusterOptions,
+  { progress, signal, isTemporary, declared }: PrepareClusterOptions,
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
   const { settings, omittedSettings } = loadedSettings;
   const { provider, account } = installation;
@@ -315,12 +325,18 @@ async function createOrResumeCluster(
   const context = { progress, minTimeline: null, paths, findStartObstacle, ...(signal && { signal }) };
   const [primary, ...replicaIds] = Object.keys(state.members);
   let copies: readonly string[] = [];
+  let extensionSettings: PostgresSettings = {};
   if (createsDatabase) {
     try {
       const replicas = replicaIds.map(id => memberPaths(memberDirectory(paths, id)));
-      const login = selectApplicationLogin(secrets);
-      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), { ...context, isTemporary }))
-        copies = replicaIds;
+      const contents = {
+        login: selectApplicationLogin(secrets),
+        declared: declared ?? null,
+        files: listInitFiles(settings.init),
+      };
+      const created = await createInitialDatabase(spec, replicas, contents, { ...context, isTemporary });
+      if (created.areCopied) copies = replicaIds;
+      extensionSettings = created.settings;
     } catch (error) {
       await removeMemberDirectories(paths);
       for (const path of [paths.members, paths.secrets, paths.marker, paths.copyMarker])
@@ -354,7 +370,13 @@ async function createOrResumeCluster(
   const store = await EmbeddedStore.create(
     paths.state,
     createsDatabase
-      ? withFirstPrimary({ ...state, creation }, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
+      ? withFirstPrimary(withSettingChanges({ ...state, creation }, extensionSettings), {
+          primary: primary!,
+          copies,
+          systemId,
+          timeline,
+          wallMs: Date.now(),
+        })
       : withRestoredConfiguration(
           { ...state, systemId, ...(origin?.kind === 'archive' && { collations: {} }) },
           recoveryOutcome?.configuration,

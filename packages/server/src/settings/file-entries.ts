@@ -9,7 +9,7 @@ import {
   type SettingKey,
   withSettings,
 } from '@understudy/core/cluster';
-import type { ConfigFile } from './file.ts';
+import type { SettingsFile } from './file.ts';
 
 const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'keyFile']);
 
@@ -18,9 +18,13 @@ export function listFileEntries(content: object): (readonly [string, unknown])[]
   return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
 }
 
-/** Returns the file's content with its paths resolved against its directory, or against `cwd` if it is a pipe. */
-export function resolveFilePaths({ path, content }: ConfigFile, cwd: string): Record<string, unknown> {
-  const directory = /^\/(dev\/(fd\/|stdin)|proc\/)/.test(path) ? cwd : dirname(path);
+/** Returns where a file's relative paths start: in its directory, or in `cwd` if it is a pipe. */
+export const getBaseDirectory = (path: string, cwd: string): string =>
+  /^\/(dev\/(fd\/|stdin)|proc\/)/.test(path) ? cwd : dirname(path);
+
+/** Returns the file's content with its paths resolved. */
+export function resolveFilePaths({ path, content }: SettingsFile, cwd: string): Record<string, unknown> {
+  const directory = getBaseDirectory(path, cwd);
   const paths = listFileEntries(content).flatMap(([key, value]) =>
     isPath(key, value) ? [[key, resolve(directory, value)] as const] : [],
   );

@@ -13,7 +13,7 @@ import {
 } from '@understudy/core/cluster';
 import { parseSettings, type SettingsIssue } from '@understudy/core/schemas';
 import { settingsFromEnvironment, toEnvironmentVariableName } from './environment.ts';
-import { type ConfigFile, readConfigFile } from './file.ts';
+import { type ConfigFile, readConfigFile, type SettingsFile } from './file.ts';
 import { listFileEntries, resolveFilePaths } from './file-entries.ts';
 import { findProjectDirectory } from './project.ts';
 
@@ -42,6 +42,8 @@ export interface SourcedSettings {
 
 export interface LoadedSettings extends SourcedSettings {
   readonly configPath: string | null;
+  /** Null if there is none, or if the caller has given its content. */
+  readonly file: ConfigFile | null;
   /** The directory to which the default `data` is relative. */
   readonly projectDirectory: string;
 }
@@ -50,9 +52,11 @@ export interface LoadedSettings extends SourcedSettings {
  * Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws
  * `bad-option`, `unknown-key` or `bad-config`. The file is read unless `givenFile` is passed.
  */
-export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile | null): Promise<LoadedSettings> {
-  const file = givenFile === undefined ? await readSettingsFile(input) : givenFile;
-  const merged: Record<string, unknown> = file === null ? {} : resolveFilePaths(file, input.cwd);
+export async function loadSettings(input: SettingsInput, givenFile?: SettingsFile | null): Promise<LoadedSettings> {
+  const ownFile = givenFile === undefined ? await readSettingsFile(input) : null;
+  const file = givenFile ?? ownFile;
+  // On one machine, the rules are a declaration like `roles`, and no setting of a process.
+  const { accessRules: _, ...merged }: Record<string, unknown> = file === null ? {} : resolveFilePaths(file, input.cwd);
   const sources = new Map<string, SettingSource>();
   const setKey = (key: string, value: unknown, source: SettingSource): void => {
     Object.assign(merged, withSettings(merged, [[key, value]]));
@@ -80,7 +84,7 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
   const settings = sources.has('data')
     ? result.settings
     : { ...result.settings, data: toProjectPath(result.settings.data) };
-  return { settings, sources, configPath: file?.path ?? null, projectDirectory };
+  return { settings, sources, configPath: file?.path ?? null, file: ownFile, projectDirectory };
 }
 
 /**
@@ -124,8 +128,9 @@ export function toSettingsError(
   return new UnderstudyError('bad-config', { path, why: why.replace(/[.?]$/, '') });
 }
 
-function suggestKey(key: string): string {
-  const known = new Set(SETTING_KEYS.flatMap(each => [each, ...each.split('.', 1)]));
+/** Returns advice about an unknown key, as a sentence with a leading space, or an empty string. */
+export function suggestKey(key: string): string {
+  const known = new Set(['roles', 'databases', ...SETTING_KEYS.flatMap(each => [each, ...each.split('.', 1)])]);
   if (known.has(key) || key.startsWith('postgres.'))
     return ` Write ${key.slice(key.indexOf('.') + 1)} inside the group ${key.split('.', 1)[0]}.`;
   const inGroup = SETTING_KEYS.find(each => each.endsWith(`.${key}`));

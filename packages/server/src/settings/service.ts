@@ -11,7 +11,7 @@ import type { EtcdStoreOptions, EtcdTls } from '@understudy/store/etcd';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
 import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
 import { settingsFromEnvironment } from './environment.ts';
-import { readConfigFile, readReferencedFile } from './file.ts';
+import { type ConfigFile, readConfigFile, readReferencedFile } from './file.ts';
 import { listFileEntries, resolveFilePaths } from './file-entries.ts';
 import { type SettingSource, type SourcedSettings, toSettingsError } from './load.ts';
 
@@ -34,6 +34,7 @@ export type EtcdTlsFiles = EtcdTls;
 export interface ServiceSettings extends SourcedSettings {
   readonly name: string;
   readonly configPath: string;
+  readonly file: ConfigFile;
   readonly secretsPath: string;
   readonly etcd: EtcdStoreOptions;
   /** Paths of the files from which `etcd.tls` was read. The files may be renewed while the service runs. */
@@ -82,6 +83,7 @@ export async function loadServiceSettings(
   return {
     name: settings.name!,
     configPath: file.path,
+    file,
     sources,
     settings: { ...settings, data: resolve(dirname(file.path), settings.data) },
     secretsPath: settings.secrets!,

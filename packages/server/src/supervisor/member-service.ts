@@ -17,7 +17,9 @@ import { type EtcdStore, fetchEtcdNodeStatus } from '@understudy/store/etcd';
 import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
+import { type DeclaredFile, loadDeclaredFile } from '../declarations/file.ts';
 import { ScaleDown } from '../kubernetes/scale-down.ts';
+import { readPasswordSecret } from '../kubernetes/secrets.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import type { Logger } from '../log/log.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
@@ -33,7 +35,7 @@ import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import type { RaisedAlarm } from '../status/status-inputs.ts';
 import { listRemoteRouters } from './activity-sources.ts';
-import { runApplicationSync } from './application-sync.ts';
+import { createRulesDifferEvent, runDeclarationSync, withApplication } from './declaration-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
@@ -217,18 +219,20 @@ export async function superviseMember(
   partsMonitor.start(ended.signal, warn);
   void scaleDown?.run(ended.signal);
   void runSecretRotation({ memberId: name, store, secrets, routers, onEvent }, ended.signal);
-  if (config.application)
-    void runApplicationSync(
-      {
-        member: name,
-        store,
-        facade: supervisor.operator,
-        read: async () => (await resources.readConfig()).application,
-        endpoint: () => localEndpoint(settings, buildAgentOptionsForAllSecrets(config, resources).credentials),
-        onEvent,
-      },
-      ended.signal,
-    );
+  const readDeclared = async (): Promise<DeclaredFile> => {
+    const { file, application } = await resources.readConfig();
+    const sources = {
+      cwd: process.cwd(),
+      env: process.env,
+      ...(config.statefulSets && { readSecret: readPasswordSecret }),
+    };
+    return withApplication(await loadDeclaredFile(file, sources), application);
+  };
+  const { operator } = supervisor;
+  void runDeclarationSync(
+    { member: name, operator, read: readDeclared, application: config.application, onEvent },
+    ended.signal,
+  );
   reloadOnSignalOrFileChange(
     config.configPath,
     stopSignal,
@@ -241,14 +245,14 @@ export async function superviseMember(
   const rulesError = await supervisor.operator.access
     .applyConfigured(settings.accessRules, ACCESS_RULES_TIMEOUT_MS)
     .then(
-      () => null,
+      differs => (differs ? onEvent(createRulesDifferEvent(name, config.configPath)) : undefined),
       (error: Error) => error,
     );
-  if (rulesError !== null) void supervisor.stop();
+  if (rulesError) void supervisor.stop();
   const exitCode = await supervisor.whenStopped;
   ended.abort();
   for (const stopWatcher of stopWatchers) stopWatcher();
-  if (rulesError !== null) throw rulesError;
+  if (rulesError) throw rulesError;
   if (exitCode !== 0)
     throw new UnderstudyError('supervisor-failed', { why: 'it did not stop cleanly', log: paths.log });
 }

@@ -1,7 +1,11 @@
 // Starts a single-machine cluster in this process. `understudy up` calls it.
 
+import type { UnsavedEvent } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
+import { clusterPaths } from '../cluster-dir/paths.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
+import { loadDeclaredFile, toDeclarationsError } from '../declarations/file.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
@@ -9,6 +13,7 @@ import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import { withoutUnsupportedSettings } from '../provision/upgrade/settings.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
+import { createRulesDifferEvent, runDeclarationSync } from './declaration-sync.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares } from './processes/spawn-program.ts';
 import { Supervisor } from './supervisor.ts';
@@ -21,6 +26,14 @@ import { Supervisor } from './supervisor.ts';
  */
 const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 4000 };
 
+const ACCESS_RULES_TIMEOUT_MS = 5000;
+
+export interface StartedSupervisor {
+  readonly supervisor: Supervisor;
+  /** Resolves after the first attempt to apply the file's declarations. */
+  readonly whenDeclared: Promise<void>;
+}
+
 /**
  * Creates or resumes the cluster in `directory` in this process, and resolves once the API and the proxy listen. Use
  * `whenHealthy` to wait for the members. Throws UnderstudyError; invalid input changes nothing on disk.
@@ -30,9 +43,17 @@ export async function startSupervisor(
   directory: string,
   version: string,
   options: PrepareClusterOptions,
-): Promise<Supervisor> {
+): Promise<StartedSupervisor> {
   const sourcePassword = await readStandbySourcePassword(loadedSettings.settings);
-  const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
+  const declared =
+    loadedSettings.file && (await loadDeclaredFile(loadedSettings.file, { cwd: process.cwd(), env: process.env }));
+  if (declared?.problems.length && !existsSync(clusterPaths(directory).state))
+    throw toDeclarationsError(declared.file, declared.problems);
+  const hasObjects = declared !== null && declared.roles.size + declared.databases.size > 0;
+  const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, {
+    ...options,
+    declared: hasObjects ? declared : null,
+  });
   const { settings, sources, configPath } = withoutUnsupportedSettings(loadedSettings, cluster.omittedSettings);
   const { paths, isNewCluster, recoveryOutcome } = cluster;
   const events = new EventLog(paths.events);
@@ -90,6 +111,28 @@ export async function startSupervisor(
         await cluster.lock.release();
       }),
   });
+  const onEvent = (event: UnsavedEvent): void => {
+    events.append(event);
+    options.progress({ kind: 'step', step: 'ready', state: 'warning', message: event.message });
+  };
+  // The rules are stored before the router admits anybody.
+  if (declared !== null && declared.accessRules !== null)
+    await supervisor.operator.access.applyConfigured(declared.accessRules, ACCESS_RULES_TIMEOUT_MS).then(
+      differs => differs && onEvent(createRulesDifferEvent(null, declared.file.path)),
+      ({ message }: Error) =>
+        onEvent(createUnsavedEvent('action-failed', null, `The access rules are not applied. ${message}`)),
+    );
   await supervisor.start().finally(discardSpares);
-  return supervisor;
+  const { promise: whenDeclared, resolve: onSettled } = Promise.withResolvers<void>();
+  const ended = new AbortController();
+  void supervisor.whenStopped.then(() => ended.abort());
+  // A later change of the file waits for `understudy apply`, so that it can be previewed.
+  if (hasObjects || declared?.problems.length) {
+    const read = () => loadDeclaredFile(declared.file, { cwd: process.cwd(), env: process.env });
+    void runDeclarationSync(
+      { member: null, operator: supervisor.operator, read, onEvent, onSettled },
+      ended.signal,
+    ).finally(onSettled);
+  } else onSettled();
+  return { supervisor, whenDeclared };
 }

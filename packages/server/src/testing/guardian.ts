@@ -5,7 +5,7 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import type { DetachedSupervisorMessage } from '../cli/up/background-messages.ts';
@@ -38,7 +38,9 @@ function start({ settings, cwd, env }: GuardianRequest): void {
   const config = join(parent!, 'understudy.yaml');
   // The caller's paths start at its working directory, and not at this file's.
   const content = resolveFilePaths({ path: join(cwd, 'understudy.yaml'), content: settings }, cwd);
-  writeFileSync(config, JSON.stringify(content), { mode: 0o600 });
+  const resolvePassword = (key: string, value: unknown): unknown =>
+    key === 'passwordFile' && typeof value === 'string' ? resolve(cwd, value) : value;
+  writeFileSync(config, JSON.stringify(content, resolvePassword), { mode: 0o600 });
   supervisor = fork(BIN, ['up', '--background', '--temporary', '--data', dataDirectory(), '--config', config], {
     cwd,
     env,

@@ -23,6 +23,12 @@ export interface ClusterOptions {
   readonly init?: string | { readonly href: string } | undefined;
   /** The consistency of sessions that choose none. Default: `strong`. */
   readonly consistency?: Consistency | undefined;
+  /** Roles by name, as in understudy.yaml. They exist before `init` runs. */
+  readonly roles?: Readonly<Record<string, Readonly<Record<string, unknown>>>> | undefined;
+  /** Databases by name, as in understudy.yaml. `reset()` concerns only the one that `database` names. */
+  readonly databases?: Readonly<Record<string, Readonly<Record<string, unknown>>>> | undefined;
+  /** Rules in the syntax of pg_hba.conf. */
+  readonly accessRules?: string | undefined;
   /** Any other settings, as in understudy.yaml, such as `{ durability: 'async', postgres: { work_mem: '8MB' } }`. */
   readonly settings?: Readonly<Record<string, unknown>> | undefined;
 }
@@ -110,7 +116,18 @@ const INHERITED_SETTINGS: Readonly<Record<string, string>> = {
   UNDERSTUDY_BIN_DIR: 'binDir',
   UNDERSTUDY_POSTGRES_MAJOR: 'postgresMajor',
 };
-const OPTION_NAMES = ['replicas', 'user', 'password', 'database', 'init', 'consistency', 'settings'];
+const OPTION_NAMES = [
+  'replicas',
+  'user',
+  'password',
+  'database',
+  'init',
+  'consistency',
+  'roles',
+  'databases',
+  'accessRules',
+  'settings',
+];
 /** A busy CI machine must not cause a failover, and a test may ask for one failover right after another. */
 const FAILOVER_DEFAULTS = {
   leaseMs: 4000,
@@ -131,8 +148,8 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
   const { cluster, getApi } = connect(handle, undefined, () => temporary.remove());
   const snapshot = async (): Promise<void> => void (await performTestAction(getApi(), { kind: 'snapshot' }));
   try {
-    // Without `init`, the database is empty, and a reset needs no snapshot for that.
-    if (settings['init'] !== undefined) await snapshot();
+    // Without these, the database is empty, and a reset needs no snapshot for that.
+    if (settings['init'] !== undefined || settings['databases'] !== undefined) await snapshot();
     return { ...cluster, snapshot, handle: Buffer.from(JSON.stringify(handle)).toString('base64url') };
   } catch (error) {
     await cluster.stop();

@@ -137,6 +137,9 @@ export class FakeClusterFacade implements ClusterFacade {
     list: async () => ({ total: 0, groups: [], sessions: [], missingMembers: [], missingProxies: [] }),
     stop: async filter => ({ ...(await this.activity.list(filter)), message: 'Nothing matched.', stopped: 0 }),
   };
+  readonly declarations: ClusterFacade['declarations'] = {
+    apply: async () => ({ changes: [], remaining: [], notes: [] }),
+  };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
     indexStatistics: async () => ({ indexes: [], missingMembers: [] }),

@@ -169,6 +169,10 @@ export class ApiClient {
     return await this.#perform('OperationResult', method, path, body, timeoutMs);
   }
 
+  async apply(request: object, timeoutMs: number): Promise<ApiResponses['Apply']> {
+    return await this.#perform('Apply', 'POST', '/apply', request, timeoutMs);
+  }
+
   async stopClients(request: object, timeoutMs: number): Promise<StopResult> {
     return await this.#perform('StoppedClients', 'POST', '/activity', request, timeoutMs);
   }

@@ -78,6 +78,12 @@ export async function loadExternalProxySettings(
 ): Promise<LoadedSettings> {
   const flags = pickSettingFlags(options);
   const loaded = await loadSettings({ flags, env, cwd, command: 'proxy', configPath: options.config ?? null });
+  const [declared] = Object.entries(loaded.file?.declared ?? {}).find(([, value]) => value !== undefined) ?? [];
+  if (declared !== undefined)
+    throw new UnderstudyError('bad-config', {
+      path: loaded.configPath!,
+      why: `${declared} works only for a cluster that Understudy manages`,
+    });
   return { ...loaded, settings: { ...loaded.settings, data: resolve(cwd, loaded.settings.data) } };
 }
 

@@ -59,6 +59,17 @@ export function addConfigCommands(program: Command, define: DefineCommand): void
     });
 }
 
+export function addApplyCommand(program: Command, define: DefineCommand): void {
+  define(
+    program,
+    'apply',
+    "Make the cluster's roles, databases, privileges and access rules match a file.",
+    () => import('../commands/apply.ts'),
+  )
+    .argument('<file>', 'a YAML file with the keys roles, databases and accessRules, or - for standard input')
+    .option(...DRY_RUN_OPTION);
+}
+
 export function addExtensionCommands(program: Command, define: DefineCommand): void {
   define(
     program.command('extension').description('Add an extension to the cluster.'),

@@ -8,7 +8,7 @@ export const HELP_GROUPS: Readonly<Record<string, readonly string[]>> = {
   'Learn, develop and test:': ['demo', 'url', 'psql', 'run', 'test'],
   'Monitor and troubleshoot:': ['status', 'events', 'logs', 'activity', 'explain', 'doctor'],
   'Manage replicas and failover:': ['replica', 'switchover', 'failover'],
-  'Configure and maintain:': ['config', 'extension', 'reconnect', 'cluster'],
+  'Configure and maintain:': ['apply', 'config', 'extension', 'reconnect', 'cluster'],
   'Back up and recover:': ['backup', 'restore', 'fork', 'standby'],
   'Run on several machines:': ['init', 'member', 'proxy', 'machine'],
 };

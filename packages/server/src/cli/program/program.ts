@@ -5,7 +5,7 @@ import { Command } from 'commander';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { addBackupCommands } from './backups.ts';
 import { addClusterCommands } from './cluster.ts';
-import { addConfigCommands, addExtensionCommands } from './config.ts';
+import { addApplyCommand, addConfigCommands, addExtensionCommands } from './config.ts';
 import type { CommandLoader } from './define.ts';
 import { groupCommands } from './help-groups.ts';
 import { addInspectionCommands, addUtilityCommands } from './inspection.ts';
@@ -40,6 +40,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addRestoreCommands(program, define);
   addInspectionCommands(program, define);
   addOperationCommands(program, define);
+  addApplyCommand(program, define);
   addConfigCommands(program, define);
   addExtensionCommands(program, define);
   addClusterCommands(program, define);

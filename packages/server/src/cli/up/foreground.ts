@@ -12,8 +12,7 @@ import { DEFAULT_CONFIG_FILE } from '../../settings/file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { reloadOnSignalOrFileChange } from '../../settings/reloads.ts';
 import { endClusterProcesses, whenDirectoryDeleted } from '../../supervisor/deleted-directory.ts';
-import { startSupervisor } from '../../supervisor/start-supervisor.ts';
-import { type Supervisor } from '../../supervisor/supervisor.ts';
+import { type StartedSupervisor, startSupervisor } from '../../supervisor/start-supervisor.ts';
 import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView } from '../output/progress-view.ts';
@@ -102,13 +101,14 @@ async function runSupervisorOnce({
   const runEnded = new AbortController();
   try {
     const startOptions = { ...options, progress, signal: interruptSignal };
-    const supervisor = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
+    const started = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
       (error: unknown) => {
         if (interruptSignal.aborted) return null;
         throw error;
       },
     );
-    if (supervisor === null) return terminal.err('Stopped before the cluster was ready.\n');
+    if (started === null) return terminal.err('Stopped before the cluster was ready.\n');
+    const { supervisor } = started;
     const stopSupervisor = (): void => {
       if (!options.json) terminal.err('Stopping…\n');
       void supervisor.stop();
@@ -126,7 +126,7 @@ async function runSupervisorOnce({
       cause => void supervisor.reload(options.reloadSettings, cause),
     );
     await Promise.race([
-      announceWhenHealthy(supervisor, loadedSettings.settings, context, options, () => view.end()),
+      announceWhenHealthy(started, loadedSettings.settings, context, options, () => view.end()),
       supervisor.whenStopped,
     ]);
     await supervisor.whenStopped;
@@ -145,7 +145,7 @@ async function runSupervisorOnce({
  * cluster's events, unless the output is JSON.
  */
 async function announceWhenHealthy(
-  supervisor: Supervisor,
+  { supervisor, whenDeclared }: StartedSupervisor,
   settings: Settings,
   context: CommandContext,
   options: ForegroundOptions,
@@ -156,6 +156,7 @@ async function announceWhenHealthy(
   let healthy = true;
   try {
     await supervisor.whenHealthy();
+    await whenDeclared;
   } catch (error) {
     if (options.isDetachedChild) await sendToParent({ kind: 'failed', error });
     healthy = false;

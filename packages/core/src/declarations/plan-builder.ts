@@ -1,0 +1,122 @@
+// Collects a plan item by item, and decides which differences may be acted on.
+//
+// An item is the smallest thing that a file declares, such as one membership. `understudy apply` acts on every
+// difference. A start acts only on an item that is new both to its own file and to the cluster: otherwise the difference
+// is someone's later work, such as an emergency lock-out. An item is recorded as applied once it is seen to hold.
+
+import { showName } from './sql-text.ts';
+import type { Action, FilePath, Plan, PlanInputs, Problem, Step } from './types.ts';
+
+export type Subject = readonly [kind: 'role' | 'database', name: string];
+export type ItemKey = readonly [...Subject, ...string[]];
+
+/** Recorded before an item's steps, so that they can be finished or taken back after an interruption. */
+const PENDING = 'pending';
+/** The value of an item that its key describes completely. */
+const HELD = 'held';
+
+const ACTION_ORDER: readonly Action['kind'][] = [
+  'role',
+  'end-sessions',
+  'cluster',
+  'database',
+  'drop-role',
+  'extension',
+];
+
+export const toItemId = (key: readonly string[]): string => JSON.stringify(key);
+
+interface Item {
+  readonly key: ItemKey;
+  readonly value?: string;
+  /** Other values that mean the same. */
+  readonly equivalents?: readonly string[];
+  /** The roles that the steps name, each with its place in the file. */
+  readonly needs?: readonly (readonly [role: string, path: FilePath])[];
+}
+
+export class PlanBuilder {
+  readonly inputs: PlanInputs;
+  /** The roles that exist once the steps so far have run. */
+  readonly existingRoles: Set<string>;
+  readonly problems: Problem[] = [];
+  readonly notes: string[] = [];
+  readonly #steps: Step[] = [];
+  readonly #records = new Map<string, string | null>();
+  readonly #items = new Map<string, string>();
+  readonly #appliedKeys: ReadonlyMap<string, readonly ItemKey[]>;
+  /** By subject: true if it is being created, so that all its items are new, and false if it stays out of reach. */
+  readonly #isCreated = new Map<string, boolean>();
+
+  constructor(inputs: PlanInputs) {
+    this.inputs = inputs;
+    this.existingRoles = new Set(inputs.catalog.roles.keys());
+    const keys = inputs.catalog.applied.keys().map(id => JSON.parse(id) as ItemKey);
+    this.#appliedKeys = Map.groupBy(keys, key => toItemId(key.slice(0, 2)));
+  }
+
+  /** Declares an item. `steps` make it hold, and are empty if it does. Returns false if they will not run. */
+  declare({ key, value = HELD, equivalents = [], needs = [] }: Item, steps: readonly Step[]): boolean {
+    const { catalog, lastStart, declarations } = this.inputs;
+    const id = toItemId(key);
+    const isSame = (other: string | undefined): other is string => other === value || equivalents.includes(other!);
+    const [applied, started] = [catalog.applied.get(id), lastStart?.get(id)];
+    this.#items.set(id, isSame(started) ? started : value);
+    const isCreated = this.#isCreated.get(toItemId(key.slice(0, 2)));
+    if (isCreated === false) return false;
+    const isNew = isCreated ?? (lastStart === null || !(isSame(applied) || isSame(started)));
+    const missing = needs.filter(([role]) => !this.existingRoles.has(role));
+    for (const [role, path] of missing)
+      if (isNew && !declarations.roles.has(role))
+        this.problems.push({
+          path,
+          message: `names the role ${showName(role)}, which is not declared and does not exist`,
+        });
+    if (!isNew || missing.length > 0) return this.#leaveAlone(steps);
+    this.#steps.push(...steps);
+    if (steps.length > 0) this.#records.set(id, PENDING);
+    else if (!isSame(applied)) this.#records.set(id, value);
+    return true;
+  }
+
+  /** Says whether the steps create a subject that is missing. Call this before its other items are declared. */
+  recordMissing(subject: Subject, isCreated: boolean): void {
+    this.#isCreated.set(toItemId(subject), isCreated);
+  }
+
+  /** Returns true if the item's steps were begun, and it has not been seen to hold since. */
+  isPending(key: ItemKey): boolean {
+    return this.inputs.catalog.applied.get(toItemId(key)) === PENDING;
+  }
+
+  /** Lists the subject's applied items that have not been declared so far. */
+  listUndeclared(subject: Subject): readonly ItemKey[] {
+    return (this.#appliedKeys.get(toItemId(subject)) ?? []).filter(key => !this.#items.has(toItemId(key)));
+  }
+
+  /** Lists the names of the subjects of this kind that have applied items. */
+  listAppliedNames(kind: Subject[0]): readonly string[] {
+    return [...this.#appliedKeys.values()].flatMap(([key]) => (key![0] === kind ? [key![1]] : []));
+  }
+
+  /** Takes back an item that is no longer declared. A start does so only if its own file has had the item. */
+  retire(key: ItemKey, steps: readonly Step[]): void {
+    const id = toItemId(key);
+    const { lastStart, isFirstStart } = this.inputs;
+    if (this.#isCreated.get(toItemId(key.slice(0, 2))) === false) return;
+    if (isFirstStart || lastStart?.has(id) === false) this.#leaveAlone(steps);
+    else if (steps.length > 0) this.#steps.push(...steps);
+    else this.#records.set(id, null);
+  }
+
+  #leaveAlone(steps: readonly Step[]): false {
+    for (const { text } of steps) this.notes.push(`\`understudy apply\` would ${text}.`);
+    return false;
+  }
+
+  build(): Plan {
+    const rank = ({ action }: Step): number => ACTION_ORDER.indexOf(action.kind);
+    const steps = this.#steps.toSorted((a, b) => rank(a) - rank(b));
+    return { steps, notes: this.notes, problems: this.problems, records: this.#records, items: this.#items };
+  }
+}

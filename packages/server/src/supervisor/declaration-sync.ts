@@ -1,0 +1,139 @@
+// Applies what has changed in the declarations of a service's own file: when it starts, and for a member also later.
+// Failures become events, and never stop the service.
+
+import { backoffMs, type UnsavedEvent } from '@understudy/core/cluster';
+import { type Items, toPasswordItemId } from '@understudy/core/declarations';
+import { pollUntil, sleep } from '@understudy/os';
+import type { StatusDocument } from '../api/types.ts';
+import { type DeclaredFile, toDeclarationsError } from '../declarations/file.ts';
+import type { OperationRunner } from '../operations/operation-runner.ts';
+import type { ApplicationSettings } from '../settings/service.ts';
+import { createUnsavedEvent } from './processes/member-process.ts';
+
+const CHECK_INTERVAL_MS = 5000;
+const COMPLETE_TIMEOUT_MS = 30_000;
+/** Adding an extension may restart the servers, so a lasting failure is retried seldom. */
+const MAX_RETRY_MS = 600_000;
+const TIMEOUT_MS = 1_800_000;
+const MAX_SENTENCES = 20;
+
+export interface DeclarationSyncDeps {
+  /** The member whose file it is, or null for `understudy up`. */
+  readonly member: string | null;
+  readonly operator: OperationRunner;
+  /** Resolves to the present declarations. */
+  readonly read: () => Promise<DeclaredFile>;
+  readonly application?: ApplicationSettings | null | undefined;
+  readonly onEvent: (event: UnsavedEvent) => void;
+  /** Called after each attempt, and whenever none can be made. */
+  readonly onSettled?: () => void;
+}
+
+/** Runs until `signal` aborts. For `understudy up`, it ends with the first success. */
+export async function runDeclarationSync(deps: DeclarationSyncDeps, signal: AbortSignal): Promise<void> {
+  const { member, operator, read, onEvent, onSettled } = deps;
+  let attempt = { key: '', failures: 0, dueAtMs: 0, error: '' };
+  let wasComplete = true;
+  // An extension can be added only while all members run.
+  const isComplete = ({ primary, members }: StatusDocument): boolean =>
+    primary !== null && members.every(({ state }) => state === 'running');
+  await pollUntil(async () => signal.aborted || isComplete(operator.status()) || null, {
+    intervalMs: 50,
+    timeoutMs: COMPLETE_TIMEOUT_MS,
+  });
+  for (; !signal.aborted; await sleep(CHECK_INTERVAL_MS, signal)) {
+    const { standby, paused } = operator.state();
+    const status = operator.status();
+    if (isComplete(status) && !wasComplete && attempt.dueAtMs < Number.POSITIVE_INFINITY) attempt.dueAtMs = 0;
+    wasComplete = isComplete(status);
+    if (standby || paused !== null || status.primary === null) {
+      onSettled?.();
+      continue;
+    }
+    // The reload of the settings reports a configuration that cannot be read.
+    const declared = await read().catch(() => null);
+    const key = declared
+      ? JSON.stringify(
+          [declared.roles, declared.databases, declared.passwords, declared.problems].map(each => [...each]),
+        )
+      : attempt.key;
+    if (key !== attempt.key) attempt = { key, failures: 0, dueAtMs: 0, error: '' };
+    if (declared && performance.now() >= attempt.dueAtMs)
+      try {
+        await applyChanges(deps, declared, signal);
+        attempt.dueAtMs = Number.POSITIVE_INFINITY;
+      } catch (error) {
+        const message = `The declarations are not applied yet. ${(error as Error).message}`;
+        if (message !== attempt.error && !signal.aborted) onEvent(createUnsavedEvent('action-failed', member, message));
+        attempt.error = message;
+        attempt.dueAtMs = performance.now() + backoffMs(attempt.failures++, CHECK_INTERVAL_MS, MAX_RETRY_MS);
+      }
+    onSettled?.();
+    if (member === null && attempt.dueAtMs === Number.POSITIVE_INFINITY) return;
+  }
+}
+
+async function applyChanges(
+  { member, operator, application, onEvent }: DeclarationSyncDeps,
+  declared: DeclaredFile,
+  signal: AbortSignal,
+): Promise<void> {
+  if (declared.roles.size + declared.databases.size === 0) {
+    if (declared.problems.length > 0) throw toDeclarationsError(declared.file, declared.problems);
+    return;
+  }
+  // A cluster of format 1 has this record of the application's password in its state.
+  const { applicationVerifier } = operator.state();
+  const initialItems: Items | undefined =
+    application && applicationVerifier
+      ? new Map([[toPasswordItemId(application.user), applicationVerifier]])
+      : undefined;
+  const start = { source: member ?? 'understudy up', initialItems };
+  const { notes, remaining } = await operator.declarations.reconcile(declared, { start }, TIMEOUT_MS, signal);
+  const join = (all: readonly string[], separator: string): string =>
+    [...all.slice(0, MAX_SENTENCES), ...(all.length > MAX_SENTENCES ? ['…'] : [])].join(separator);
+  if (notes.length > 0)
+    onEvent(
+      createUnsavedEvent(
+        'declarations-differ',
+        member,
+        `The cluster differs from ${declared.file.path}, and is left as it is. ${join(notes, ' ')}`,
+      ),
+    );
+  if (remaining.length > 0) throw new Error(`These steps are left: ${join(remaining, '; ')}`);
+}
+
+/** Returns the event for a start that has kept the access rules of an operator. */
+export const createRulesDifferEvent = (member: string | null, path: string): UnsavedEvent =>
+  createUnsavedEvent(
+    'declarations-differ',
+    member,
+    `The access rules were changed after those of ${path}, and are left as they are.`,
+  );
+
+/** Adds the password and the extensions of `application`. Its role and database come with the cluster's creation. */
+export function withApplication(
+  declared: DeclaredFile,
+  application: ApplicationSettings | null | undefined,
+): DeclaredFile {
+  if (!application) return declared;
+  const { user, password, database, extensions } = application;
+  const [role = { isPartial: true }, own = { isPartial: true }] = [
+    declared.roles.get(user),
+    declared.databases.get(database),
+  ];
+  const isEmpty = password === '' && !declared.passwords.has(user);
+  return {
+    ...declared,
+    roles: new Map(declared.roles).set(user, role),
+    databases: new Map(declared.databases).set(database, {
+      ...own,
+      extensions: [...(own.extensions ?? []), ...extensions],
+    }),
+    passwords: new Map([[user, password], ...declared.passwords]),
+    problems: [
+      ...declared.problems,
+      ...(isEmpty ? [{ path: ['application', 'passwordFile'], message: 'is empty' }] : []),
+    ],
+  };
+}
