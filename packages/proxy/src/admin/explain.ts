@@ -46,7 +46,7 @@ export async function explainForRole(
   const stored = new Map<string, string | null>();
   for (const name of ROUTING_SETTING_NAMES) stored.set(name, await verifiers.lookupStoredSetting(role, database, name));
   const session = {
-    caches: context.databases.get(database, identity, role),
+    caches: context.databases.get(database, role),
     user: role,
     routerSettings: login.hasLoginTrigger
       ? { ...resolved.routerSettings, route: 'primary' as const }

@@ -26,6 +26,7 @@ import type { ServerAddress } from '../backend/socket.ts';
 import type { LookupServers } from '../freshness/lookup-servers.ts';
 import { NoRoomForCatalog } from '../pool/catalog-connections.ts';
 import { DATABASE_OID_SQL } from '../pool/login-defaults.ts';
+import { NoCatalogLogin } from './catalog-login.ts';
 import { ResultTypeCheck } from './result-type-check.ts';
 
 /** Schema changes that bypass the router are detected within this interval. */
@@ -126,6 +127,8 @@ export class CatalogPoller {
   /** The start of the last successful poll. */
   #polledAtMs = Number.NEGATIVE_INFINITY;
   #connection: BackendConnection | null = null;
+  /** The connection that {@link reconnect} has asked to replace. */
+  #obsoleteConnection: BackendConnection | null = null;
   /** The major version and the database's OID at the last poll. */
   #identity: string | null = null;
   #isPolling = false;
@@ -137,8 +140,8 @@ export class CatalogPoller {
   /** Runs while the poll for such changes is postponed. */
   #postponement: NodeJS.Timeout | null = null;
   /**
-   * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
-   * in the database resumes polling.
+   * True if polling is suspended because of {@link disconnect}, because the database was dropped, or for lack of a
+   * login. The next statement in the database resumes polling.
    */
   #isPollingSuspended = false;
   /** When polls began to fail, or null if the last one succeeded. Statements do not wait for a failing poller. */
@@ -179,7 +182,7 @@ export class CatalogPoller {
     return this.#isUnreadable && this.#isPolling;
   }
 
-  /** True if the catalog is unreadable, or the poller has long been waiting for a connection. */
+  /** True if the catalog is unreadable, or the poller has no login or has long been waiting for a connection. */
   get isUnavailable(): boolean {
     return this.#stopped || this.#isUnreadable || this.#lacksConnection;
   }
@@ -306,6 +309,12 @@ export class CatalogPoller {
   disconnect(): void {
     this.#isPollingSuspended = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
+    this.#interruptSleep?.();
+  }
+
+  /** Brings the next poll forward, and has it replace the connection. A running poll is not disturbed. */
+  reconnect(): void {
+    this.#obsoleteConnection = this.#connection;
     this.#interruptSleep?.();
   }
 
@@ -440,8 +449,12 @@ export class CatalogPoller {
     // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt to
     // connect would start a process on every server.
     const isDropped = error instanceof LoginRefused && error.fields.code === '3D000';
-    if (isDropped && !this.#wasUsedSinceLastPoll) this.#isPollingSuspended = true;
-    if (isDropped || this.#isPollingSuspended || this.#stopped) this.#failingSinceMs = now;
+    // A database whose clients have all left or been locked out is not in use either, so it raises no alarm.
+    const lacksLogin = error instanceof NoCatalogLogin;
+    if (lacksLogin) this.#needsPoll = this.#lacksConnection = true;
+    const isAbandoned = isDropped || lacksLogin;
+    if (isAbandoned && !this.#wasUsedSinceLastPoll) this.#isPollingSuspended = true;
+    if (isAbandoned || this.#isPollingSuspended || this.#stopped) this.#failingSinceMs = now;
     if (this.#isUnreadable || now - this.#failingSinceMs < MAX_OUTAGE_MS) return;
     this.#isUnreadable = true;
     this.#needsPoll = true;
@@ -449,7 +462,8 @@ export class CatalogPoller {
   }
 
   async #ensureConnection(): Promise<BackendConnection> {
-    if (this.#connection?.isLost) this.#closeConnection();
+    if (this.#connection?.isLost || this.#connection === this.#obsoleteConnection) this.#closeConnection();
+    this.#obsoleteConnection = null;
     // On a full server, the wait for a connection can be long.
     const outage = setTimeout(() => (this.#needsPoll = this.#lacksConnection = true), MAX_OUTAGE_MS).unref();
     const opened = await this.#connectToFirstAvailableServer().finally(() => clearTimeout(outage));
@@ -491,8 +505,8 @@ export class CatalogPoller {
           connection => connection.end(),
           () => undefined,
         );
-        // A replica's catalog may be behind, so it is no substitute for that of a busy primary.
-        if (error instanceof NoRoomForCatalog) throw error;
+        // A replica's catalog may be behind, so it is no substitute for that of a primary that works.
+        if (error instanceof NoRoomForCatalog || error instanceof NoCatalogLogin) throw error;
         failure = error;
       }
     }

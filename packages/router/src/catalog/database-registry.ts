@@ -13,8 +13,6 @@ import {
   StatementCache,
 } from '@understudy/sql';
 import { LRUCache } from 'lru-cache';
-import type { BackendConnection } from '../backend/connection.ts';
-import { LoginRefused } from '../backend/login.ts';
 import {
   type CachedQueryText,
   invalidateStatements,
@@ -26,9 +24,9 @@ import type { ServerAddress } from '../backend/socket.ts';
 import type { LookupServers } from '../freshness/lookup-servers.ts';
 import type { RouterOptions } from '../options.ts';
 import type { CatalogConnections } from '../pool/catalog-connections.ts';
-import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
+import { CatalogLogin } from './catalog-login.ts';
 import { CatalogPoller } from './catalog-poller.ts';
 
 /** Maximum number of databases whose state is cached. */
@@ -69,11 +67,7 @@ interface Database {
   readonly schemaVersion: SchemaVersion;
   /** The key of the shared caches is null. */
   readonly cachesByRole: Map<string | null, DatabaseCaches>;
-  /**
-   * The client that logged in last. The catalog is read with this client's credentials if the router's own role may not
-   * connect to the database.
-   */
-  lastClient: ClientIdentity;
+  readonly login: CatalogLogin;
   /** The OID that the name had at the last login. */
   oid?: string;
 }
@@ -158,13 +152,9 @@ export class DatabaseRegistry {
     return [...this.#databases.values()].filter(({ poller }) => poller.isUnreadable).length;
   }
 
-  /**
-   * Returns the caches of the database that a client has logged in to, and records that client as `lastClient`. On
-   * first use, creates the caches and starts loading the catalog. `user` selects another role's caches.
-   */
-  get(name: string, lastClient: ClientIdentity, user: string = lastClient.user): DatabaseCaches {
-    const database = this.#databases.get(name) ?? this.#addDatabase(name, lastClient);
-    database.lastClient = lastClient;
+  /** Returns a role's caches for a database. On first use, creates the caches and starts loading the catalog. */
+  get(name: string, user: string): DatabaseCaches {
+    const database = this.#databases.get(name) ?? this.#addDatabase(name);
     const { cachesByRole } = database;
     const existing = cachesByRole.get(user);
     if (existing !== undefined) return existing;
@@ -178,6 +168,11 @@ export class DatabaseRegistry {
     return cachesByRole.get(null) ?? this.#addCaches(database, null);
   }
 
+  /** Call this after {@link get}. See `CatalogLogin.addClient`. */
+  addClient(name: string, identity: ClientIdentity): () => void {
+    return this.#databases.get(name)!.login.addClient(identity);
+  }
+
   /** Records the OID that a login has found. The catalog of a former database with this name must not serve it. */
   recordOid(name: string, oid: string): void {
     const database = this.#databases.get(name)!;
@@ -185,16 +180,16 @@ export class DatabaseRegistry {
     database.oid = oid;
   }
 
-  #addDatabase(name: string, lastClient: ClientIdentity): Database {
+  #addDatabase(name: string): Database {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
+    const login: CatalogLogin = new CatalogLogin(name, this.#options, {
+      disconnect: () => poller.disconnect(),
+      reconnect: () => poller.reconnect(),
+    });
     const poller = new CatalogPoller({
       servers: this.#lookupServers,
       extensionFunctions: () => this.#options.extensionFunctions,
-      open: address =>
-        this.#getConnections(address).open(
-          () => this.#openCatalogConnection(address, name, database),
-          this.#options.queueTimeoutMs,
-        ),
+      open: address => this.#getConnections(address).open(() => login.open(address), this.#options.queueTimeoutMs),
       mayPoll: (isConnected, statementsPerSecond) => {
         const [server] = this.#lookupServers.addresses;
         return server === undefined || this.#getConnections(server).mayPoll(isConnected, statementsPerSecond);
@@ -221,7 +216,7 @@ export class DatabaseRegistry {
         ),
     });
     const schemaVersion = { changeCount: 0 };
-    const database: Database = { poller, schemaVersion, cachesByRole: new Map(), lastClient };
+    const database: Database = { poller, schemaVersion, cachesByRole: new Map(), login };
     this.#databases.set(name, database);
     poller.recordPreloadedLibraries(this.#configuredLibraries);
     poller.recordUse([]);
@@ -299,23 +294,5 @@ export class DatabaseRegistry {
       );
     this.#databases.delete(name);
     database.poller.stop();
-  }
-
-  async #openCatalogConnection(
-    address: ServerAddress,
-    name: string,
-    { lastClient }: Database,
-  ): Promise<BackendConnection> {
-    const { router } = this.#options;
-    try {
-      return await connectAsRouterRole(address, {
-        ...this.#options,
-        router: { ...router, database: name, otherDatabases: [] },
-      });
-    } catch (error) {
-      // Many databases grant CONNECT only to specific roles, so try the client's role.
-      if (!(error instanceof LoginRefused) || error.fields.code === '3D000') throw error;
-      return await connectAsClientRole(address, lastClient, name, this.#options);
-    }
   }
 }

@@ -123,7 +123,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   ) {
     const { options, databases } = context;
     const { database } = user;
-    const caches = databases.get(database, user.identity);
+    const caches = databases.get(database, user.identity.user);
     databases.recordOid(database, user.profile.databaseOid);
     const { classifier, queryTexts, catalog } = caches;
     const client = new ClientStream(socket);
@@ -138,8 +138,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket = socket;
     this.#token = token;
     caches.sessionCount += 1;
+    const removeClient = databases.addClient(database, user.identity);
     this.#onEnd = () => {
       caches.sessionCount -= 1;
+      removeClient();
       onEnd();
     };
     this.#components = {
