@@ -27,6 +27,7 @@ describeOnMachines('the guide to leaving', [], () => {
       understudy extension add pg_trgm
       echo 'host all all all scram-sha-256' | understudy config access set -
       psql "$(understudy url --role primary)" -c "CREATE ROLE app LOGIN PASSWORD 'own'; CREATE TABLE t (n int); GRANT ALL ON t TO app"
+      psql "$(understudy url --role primary)" -c 'CREATE DATABASE closed' -c 'GRANT CONNECT ON DATABASE closed TO understudy_router'
       cd "$(psql "$(understudy url --role primary)" -Atc 'SHOW data_directory')"
       echo "app.local = 'user'" >> user.conf
       echo "app.inherited = 'source'" >> understudy-inherited.conf`,

@@ -10,6 +10,7 @@ import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin } from '
 import { queryPrepared } from '../client/prepared.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { LAST_RECORD_END_SQL } from './last-record-end.ts';
+import { RouterAccessReconciler } from './router-access.ts';
 
 const LAST_RECORD_END = 'last_record_end(pg_catalog.int4, pg_catalog.pg_lsn)';
 
@@ -150,6 +151,7 @@ export class ManagedObjectReconciler {
    * cached because checking a verifier takes milliseconds.
    */
   readonly #correctVerifiers = new Map<string, string>();
+  readonly #routerAccess = new RouterAccessReconciler();
 
   constructor(credentials: Credentials) {
     this.#credentials = credentials;
@@ -196,6 +198,8 @@ export class ManagedObjectReconciler {
         await connection.query(statement);
       restored.push('the functions of the schema understudy, and who may use them');
     }
+    // Closing a database to PUBLIC is routine, so this is not reported as a repair.
+    await this.#routerAccess.reconcile(connection);
     return { restored, needsReconnect: false };
   }
 

@@ -1,6 +1,7 @@
 // Reads the roles, rights and objects of a server in a form that can be compared across major versions. Any role can
 // read the catalogs that are used here.
 
+import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { OBJECT_EXISTS, type ObjectFacts } from '@understudy/core/import';
 import type { Endpoint } from '../../client/connection.ts';
 import { describeObjects, runStatements, USER_DATABASES_SQL } from './catalog.ts';
@@ -163,6 +164,7 @@ const LARGE_OBJECTS_SQL = `SELECT 'large objects of ' || pg_get_userbyid(lomowne
 /**
  * Before PostgreSQL 16, a membership has no options of its own: the member's INHERIT applies, and SET ROLE is allowed.
  * CREATEROLE then also gave the right to manage every role that is no superuser. The values of settings may be secret.
+ * The router's privileges on databases are left out, because the copy's agent grants them.
  */
 const SERVER_SQL = `SELECT 'role ' || rolname AS object, to_json(ARRAY[${[
   factIf("rolname !~ '^pg_'", OBJECT_EXISTS),
@@ -183,7 +185,8 @@ const SERVER_SQL = `SELECT 'role ' || rolname AS object, to_json(ARRAY[${[
       CASE WHEN coalesce((j->>'set_option')::bool, true) THEN 'SET ROLE ' || name END)
     FROM pg_auth_members m JOIN pg_roles r ON r.oid = member, to_jsonb(m) j, pg_get_userbyid(roleid) name
     WHERE rolname !~ '^pg_' OR name !~ '^pg_'
-  UNION ALL SELECT 'database ' || datname, to_json(ARRAY(${privilegesSql("coalesce(datacl, acldefault('d', datdba))", 'datdba')})
+  UNION ALL SELECT 'database ' || datname, to_json(ARRAY(${privilegesSql("coalesce(datacl, acldefault('d', datdba))", 'datdba')}
+        AND pg_get_userbyid(grantee) <> '${ROUTER_ROLE}')
       || ARRAY['${OBJECT_EXISTS}', ${ownerUnlessSuperuser('datdba')}, 'CONNECTION LIMIT ' || nullif(datconnlimit, -1), ${factIf('datistemplate', 'IS_TEMPLATE')}])
     FROM pg_database WHERE datname IN (${USER_DATABASES_SQL}) OR datname = 'template1'
   UNION ALL SELECT 'replication origin ' || roname, '["${OBJECT_EXISTS}"]' FROM pg_replication_origin WHERE roname !~ '^pg_'
