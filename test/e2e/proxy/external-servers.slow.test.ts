@@ -74,8 +74,12 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   });
 
   it('works with the role from --setup-sql, serves reads and writes across a promotion, and stops cleanly', async () => {
+    await sql(primary, 'create database "My Shop"');
+    await sql(primary, 'revoke connect on database "My Shop" from public');
     const setup = await proxy(['--setup-sql'], null);
     await sql(primary, setup.stdout.replace("'choose-a-password'", `'${ROUTER_PASSWORD}'`));
+    const mayConnect = "select has_database_privilege('understudy_router', 'My Shop', 'connect') as may";
+    expect(await sql(primary, mayConnect)).toEqual([{ may: true }]);
     await waitForReplicaCatchUp({ primary, replicas: [replica] });
     const port = await freePort();
     const child = spawn(process.execPath, [UNDERSTUDY_BIN, 'proxy', '--servers', servers(), '--port', String(port)], {

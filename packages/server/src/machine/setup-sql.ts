@@ -12,6 +12,14 @@ export const ROUTER_SETUP_SQL: string = `-- The role with which the proxy asks t
 CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD 'choose-a-password';
 -- To see how far replicas are, also right after a failover.
 GRANT pg_monitor TO ${ROUTER_ROLE};
+-- To read the system catalogs of the databases that are closed to PUBLIC. Repeat the GRANT for those that you close later.
+DO $$ DECLARE closed pg_catalog.name; BEGIN
+  FOR closed IN SELECT datname FROM pg_catalog.pg_database
+    WHERE datallowconn AND NOT pg_catalog.has_database_privilege('${ROUTER_ROLE}', oid, 'CONNECT')
+  LOOP
+    EXECUTE pg_catalog.format('GRANT CONNECT ON DATABASE %I TO ${ROUTER_ROLE}', closed);
+  END LOOP;
+END $$;
 -- The SCRAM verifier of whoever logs in to the proxy, for the proxy alone. It works only if a superuser creates it.
 DO $$ BEGIN
   IF NOT pg_catalog.has_column_privilege('pg_catalog.pg_authid', 'rolpassword', 'SELECT') THEN
