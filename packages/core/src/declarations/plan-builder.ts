@@ -74,7 +74,8 @@ export class PlanBuilder {
         });
     if (!isNew || missing.length > 0) return this.#leaveAlone(steps);
     this.#steps.push(...steps);
-    if (steps.length > 0) this.#records.set(id, PENDING);
+    // The steps for roles commit together with the records.
+    if (steps.some(({ action }) => action.kind !== 'role')) this.#records.set(id, PENDING);
     else if (!isSame(applied)) this.#records.set(id, value);
     return true;
   }

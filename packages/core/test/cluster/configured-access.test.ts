@@ -1,5 +1,10 @@
 import { expect, test } from 'vitest';
-import { type ClusterAccess, decideConfiguredAccess } from '../../src/cluster/index.ts';
+import {
+  type ClusterAccess,
+  type DeclaredAccess,
+  decideConfiguredAccess,
+  decideStartAccess,
+} from '../../src/cluster/index.ts';
 
 /** A step is the `accessRules` of a starting member, or the rules that an operator sets. */
 test.each<[string, (string | false | null | { readonly set: string })[], string | null]>([
@@ -16,4 +21,22 @@ test.each<[string, (string | false | null | { readonly set: string })[], string 
     if (change !== null) access = { version: 1, ...change };
   }
   expect(access?.text).toBe(expected);
+});
+
+/** Each step is the digest of a start's rules, or of those of `understudy apply`. */
+test.each<[string, (string | false | { readonly apply: string })[], boolean]>([
+  ['applies new rules', ['a', 'b'], true],
+  ['does not repeat its rules', ['a', 'a'], false],
+  ['does not repeat those of `apply`', ['a', { apply: 'b' }, 'b'], false],
+  ['does not undo `apply` with its old rules', ['a', { apply: 'b' }, 'a'], false],
+  ['returns to earlier rules', ['a', 'b', 'a'], true],
+  ['applies rules again that were taken back', ['a', false, 'a'], true],
+])('G16: a start %s', (_, steps, expected) => {
+  let last: { applies: boolean; record: DeclaredAccess | undefined } = { applies: false, record: undefined };
+  for (const step of steps)
+    last =
+      typeof step === 'object'
+        ? { applies: true, record: { ...last.record, applied: step.apply } }
+        : decideStartAccess(last.record, step);
+  expect(last.applies).toBe(expected);
 });
