@@ -30,7 +30,7 @@ export const gitea: Stack = {
   name: 'gitea',
   software: { conda: 'gitea' },
   describe: () => `Gitea ${condaVersion('gitea', 'gitea')}`,
-  // Beyond 20 revisions Gitea prunes them. It sorts them by whole seconds, so it may delete the one that it has just added.
+  // Gitea keeps 20 revisions. It sorts them by whole seconds, so it may delete the one that it has just added.
   clearHistorySql: 'delete from issue_content_history where not is_first_created',
 
   async migrate(site) {

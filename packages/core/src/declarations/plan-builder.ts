@@ -1,8 +1,8 @@
 // Collects a plan item by item, and decides which differences may be acted on.
 //
 // An item is the smallest thing that a file declares, such as one membership. `understudy apply` acts on every
-// difference. A start acts only on an item that is new both to its own file and to the cluster: otherwise the difference
-// is someone's later work, such as an emergency lock-out. An item is recorded as applied once it is seen to hold.
+// difference. A start acts only on an item that is new both to its own file and to the cluster: otherwise the
+// difference is someone's later work, such as an emergency lock-out.
 
 import { showName } from './sql-text.ts';
 import type { Action, FilePath, Plan, PlanInputs, Problem, Step } from './types.ts';

@@ -142,9 +142,9 @@ export function reportOtherMembers(plan: PlanBuilder): void {
   const { declarations, catalog } = plan.inputs;
   for (const [name, { memberOf }] of catalog.roles) {
     if (declarations.roles.has(name)) continue;
-    const applied = plan.listUndeclared(['role', name]).map(([, , , group]) => group);
+    const applied = new Set(plan.listUndeclared(['role', name]).map(([, , , group]) => group));
     for (const { role } of memberOf)
-      if (declarations.roles.has(role) && !applied.includes(role))
+      if (declarations.roles.has(role) && !applied.has(role))
         plan.notes.push(`The role ${showName(name)} is a member of ${showName(role)}, which is not declared.`);
   }
 }

@@ -5,8 +5,18 @@ import { type CatalogRole, parseDeclarations, planDeclarations } from '../../src
 
 const MEMBERSHIP = JSON.stringify(['role', 'ana', 'memberOf', 'analysts']);
 const ROLE: CatalogRole = {
-  ...{ login: true, superuser: false, createDatabase: false, createRole: false, replication: false, bypassRls: false },
-  ...{ isExpired: false, connectionLimit: -1, verifier: null, settings: {}, memberOf: [], dependencies: [] },
+  login: true,
+  superuser: false,
+  createDatabase: false,
+  createRole: false,
+  replication: false,
+  bypassRls: false,
+  isExpired: false,
+  connectionLimit: -1,
+  verifier: null,
+  settings: {},
+  memberOf: [],
+  dependencies: [],
 };
 
 /** `file` has the membership, `catalog` too, it is recorded as `applied`, and the last start's file had it. */

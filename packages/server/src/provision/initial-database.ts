@@ -48,8 +48,8 @@ interface CreationOptions {
 
 /**
  * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down, and
- * all files synced unless the cluster is temporary. Returns whether all replicas have a copy, and the settings that its extensions need.
- * Throws `init-failed` or another UnderstudyError.
+ * all files synced unless the cluster is temporary. Returns whether all replicas have a copy, and the settings that
+ * the extensions need. Throws `init-failed` or another UnderstudyError.
  */
 export async function createInitialDatabase(
   spec: ServerSpec,

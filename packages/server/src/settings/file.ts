@@ -24,9 +24,9 @@ export interface SettingsFile {
 
 export interface ConfigFile extends SettingsFile {
   readonly text: string;
-  /** The keys `roles` and `databases`, which are not in `content` and whose mistakes stop no service, and `accessRules`. */
+  /** `accessRules`, `roles` and `databases`. The last two are not in `content`, so their mistakes stop no service. */
   readonly declared: Readonly<Record<string, unknown>>;
-  /** Returns the line of the value, or of the nearest one that contains it. `lineInText` counts within a block of text. */
+  /** Returns the line of the value, or of the nearest one around it. `lineInText` counts within a block of text. */
   findLine(path: readonly (string | number)[], lineInText?: number): number;
 }
 

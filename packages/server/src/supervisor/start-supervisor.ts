@@ -1,7 +1,7 @@
 // Starts a single-machine cluster in this process. `understudy up` calls it.
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
-import { existsSync } from '@understudy/os/fs';
+import { isAccessible } from '@understudy/os';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
@@ -47,7 +47,7 @@ export async function startSupervisor(
   const sourcePassword = await readStandbySourcePassword(loadedSettings.settings);
   const declared =
     loadedSettings.file && (await loadDeclaredFile(loadedSettings.file, { cwd: process.cwd(), env: process.env }));
-  if (declared?.problems.length && !existsSync(clusterPaths(directory).state))
+  if (declared?.problems.length && !(await isAccessible(clusterPaths(directory).state)))
     throw toDeclarationsError(declared.file, declared.problems);
   const hasObjects = declared !== null && declared.roles.size + declared.databases.size > 0;
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, {

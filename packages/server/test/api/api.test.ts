@@ -600,6 +600,7 @@ describe('the OpenAPI document', () => {
           '/extensions': { name: 'vector' },
           '/activity': { action: 'cancel', ids: ['n1/1'] },
           '/access': { rules: null },
+          '/apply': { text: 'roles: {}' },
           '/test': { kind: 'snapshot' },
           '/rebuild': { member: 'n2' },
           '/settings': { changes: { jit: 'off' } },

@@ -91,7 +91,7 @@ describe('loadSettings', () => {
 
   it('names all refused settings together', async () => {
     const text =
-      'replica: 3\nwork_mem: 8MB\npoolSize: 1\nproxy.lanes: off\nport: x\npostgres: { wal_level: replica, hot_standby: on }\n';
+      'replica: 3\nwork_mem: 8MB\npoolSize: 1\nproxy.lanes: off\nport: x\npostgres: { wal_level: replica, hot_standby: off }\n';
     const { message } = await errorOf({ cwd: directoryWith(text), env: { UNDERSTUDY_ACKS: '0' } });
     for (const part of [
       'it has 8 errors',

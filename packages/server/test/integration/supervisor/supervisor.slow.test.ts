@@ -44,7 +44,7 @@ const settings = (change: Record<string, unknown> = {}) =>
   loadSettings({ flags: { ...flags, ...change }, env: {}, cwd: root, command: 'up', configPath });
 
 async function start(): Promise<Supervisor> {
-  const supervisor = await startSupervisor(await settings(), paths.root, '0.0.0', {
+  const { supervisor } = await startSupervisor(await settings(), paths.root, '0.0.0', {
     origin: null,
     progress: () => undefined,
   });
