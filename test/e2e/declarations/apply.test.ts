@@ -131,15 +131,55 @@ test('G8: an absent role loses its sessions, and is dropped only if it owns noth
 
   const file = { roles: { leaver: { absent: true }, author: { absent: true } } };
   const { notes } = await applier.apply(file);
-  expect(notes).toContain(
-    'The role author is not dropped, because it owns objects in office. REASSIGN OWNED passes them on.',
-  );
+  expect(notes).toContain('The role author is not dropped, because it owns objects in office.');
   for (const client of clients) await expect(client.query('SELECT')).rejects.toThrow();
   expect(await applier.attempt({ user: 'author' })).toMatch(/^28/);
   const sql = "SELECT rolname, (SELECT id FROM notes) FROM pg_roles WHERE rolname IN ('leaver', 'author')";
   expect(await applier.query({ database: 'office' }, sql)).toEqual([{ rolname: 'author', id: 1 }]);
   expect((await applier.apply(file)).changes).toEqual([]);
   expect((await cluster.status()).alarms).toEqual([]);
+});
+
+test('G8: an absent role keeps no declared right, and takes no membership of others with it', async () => {
+  await applier.apply({ roles: { team: { login: false }, lead: { superuser: true }, colleague: withPassword } });
+  await applier.query({}, 'GRANT team TO lead WITH ADMIN OPTION; GRANT team TO colleague GRANTED BY lead');
+  const { notes } = await applier.apply({ roles: { lead: { absent: true } } });
+  expect(notes.join()).toContain('has granted memberships');
+  expect(await applier.attempt({ user: 'colleague' }, 'SET ROLE team')).toBe('ok');
+  expect(await applier.query({}, "SELECT FROM pg_roles WHERE rolname = 'lead' AND NOT rolsuper")).toHaveLength(1);
+
+  await applier.apply({ roles: { colleague: { memberOf: ['team'] } } });
+  expect((await applier.apply({ roles: { colleague: {} } })).notes.join()).toContain('not declared: team');
+});
+
+test("a leaver's open transaction does not prevent the lock-out", { tags: ['slow'] }, async () => {
+  await applier.apply({ roles: { stubborn: withPassword } });
+  const client = await applier.connect({ user: 'stubborn' });
+  await client.query("BEGIN; ALTER ROLE stubborn PASSWORD 'own'");
+  expect((await applier.apply({ roles: { stubborn: { absent: true } } })).changes).toContain('drop the role stubborn');
+});
+
+test('G14: a reader gets the tables of a migration that was open, and what it cannot get is named', async () => {
+  const roles = { migrator: withPassword, watcher: withPassword, crew: { login: false } };
+  await applier.apply({ roles, databases: { moving: { owner: 'migrator' } } });
+  const migration = await applier.connect({ user: 'migrator', database: 'moving' });
+  onTestFinished(() => migration.end());
+  await migration.query('BEGIN; CREATE TABLE fresh ()');
+  await applier.query(
+    { database: 'moving' },
+    'CREATE SCHEMA other; GRANT crew TO watcher WITH INHERIT FALSE; REVOKE CONNECT ON DATABASE moving FROM migrator',
+  );
+  const applied = applier.apply({
+    roles: { watcher: { memberOf: ['crew'] } },
+    databases: { moving: { owner: 'migrator', readers: ['watcher'] } },
+  });
+  const sql =
+    "/* understudy:primary */ SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = 'moving'";
+  await until('the wait for the migration', async () => (await applier.query({}, sql)).length > 0);
+  await migration.query('COMMIT');
+  expect((await applied).notes.join()).toMatch(/of crew only after SET ROLE.*nothing on 1 schema of postgres/);
+  for (const user of ['watcher', 'migrator'])
+    expect(await applier.attempt({ user, database: 'moving' }, 'TABLE fresh')).toBe('ok');
 });
 
 test('names and values stay the text that was typed', async () => {
@@ -209,11 +249,16 @@ role: {}
   test.each<[string, string | Buffer, string]>([
     ['UTF-16', Buffer.from('\uFEFFroles: { a: {} }', 'utf16le'), 'save it as UTF-8'],
     ['Latin-1', Buffer.from('roles: { é: {} }', 'latin1'), 'is not UTF-8 text'],
+    ['a password in place of its file', 'roles: { a: { passwordFile: do-not-show } }', '(ENOENT)'],
+    ['a password without a space', 'roles: { a: {password:do-not-show} }', 'use passwordEnv'],
+    ['an empty source', 'roles: { a: { passwordEnv: } }', 'must be the name of an environment variable'],
     ['a tab', 'roles:\n\ta: {}', 'at line 2'],
     ['a role given twice', 'roles:\n  a: {}\n  a: {}', 'at line 3'],
     ['rules that admit nobody', 'accessRules: host all all all reject', 'lock out every client'],
   ])('%s', async (_, content, message) => {
-    expect(await applier.run(content)).toMatchObject({ code: 2, stderr: expect.stringContaining(message) });
+    const { code, stderr } = await applier.run(content);
+    expect([code, stderr]).toEqual([2, expect.stringContaining(message)]);
+    expect(stderr).not.toContain('do-not-show');
   });
 });
 

@@ -5,8 +5,8 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { startCluster } from '../../../packages/server/src/testing/index.ts';
-import { TestCluster } from '../../support/cluster.ts';
-import { expectSuccess } from '../../support/program.ts';
+import { TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
+import { expectSuccess, run } from '../../support/program.ts';
 import { Applier } from './harness.ts';
 
 async function prepare() {
@@ -67,6 +67,55 @@ roles:
   expect(await applier.query({}, "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'app'")).toEqual([
     { rolconnlimit: 7 },
   ]);
+});
+
+test('G16: a start follows neither an owner that was changed by hand nor a file that was superseded', async () => {
+  const { applier, up } = await prepare();
+  const file = (more: string) => `databases: { shop: { owner: owner, writers: [app], readers: [person] } }
+roles: { owner: , app: { passwordFile: password }, person: { passwordFile: password }, ${more} }`;
+  await up(file('other:'));
+  await applier.query({ database: 'shop' }, 'SET ROLE owner; CREATE TABLE t ()');
+  await applier.apply(file('intern: { passwordFile: password }'));
+  await applier.apply({ roles: { intern: { absent: true } } });
+  await applier.query({}, 'REVOKE CONNECT ON DATABASE shop FROM person; ALTER DATABASE shop OWNER TO other');
+  await up(file('intern: { passwordFile: password }'));
+  const outcomes = ['app', 'person', 'intern'].map(user => applier.attempt({ user, database: 'shop' }, 'TABLE t'));
+  expect(await Promise.all(outcomes)).toEqual(['ok', '42501', '28P01']);
+});
+
+test('G12: a fork keeps its roles, and a recovery needs no declared password', { tags: ['slow'] }, async () => {
+  const { cluster, applier, up } = await prepare();
+  const backups = `backups: { to: ${join(cluster.parent, 'archive')} }`;
+  await up(`${backups}\nroles: { person: { passwordFile: password } }`);
+  expectSuccess(await cluster.command('backup', 'create'));
+  const readCopy = async (roles: string, ...args: string[]): Promise<string> => {
+    const copy = await TestCluster.prepare();
+    onTestFinished(() => copy.destroy());
+    applier.write('understudy.yaml', `replicas: 0\nroles: ${roles}`);
+    const type = async (...words: string[]): Promise<string> => {
+      const result = await run(process.execPath, [UNDERSTUDY_BIN, ...words], {
+        cwd: cluster.parent,
+        env: { UNDERSTUDY_MEMBER_PORT: String(copy.memberPort) },
+      });
+      expectSuccess(result);
+      return result.stdout;
+    };
+    await type(...args, copy.data);
+    return await type('psql', '--data', copy.data, '-Atc', "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'person'");
+  };
+  expect(await readCopy('{ person: { absent: true } }', 'fork', '--data', cluster.data, '--into')).toBe('t\n');
+  const recovery = [
+    'up',
+    '--detach',
+    '--port',
+    '0',
+    '--http-port',
+    '0',
+    '--from',
+    join(cluster.parent, 'archive'),
+    '--data',
+  ];
+  expect(await readCopy('{ person: { passwordEnv: NO_SUCH_VARIABLE } }', ...recovery)).toBe('t\n');
 });
 
 test('a new cluster has its roles before `init`, preloads extensions, and gets its settings as they were typed', async () => {

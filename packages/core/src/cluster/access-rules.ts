@@ -94,25 +94,39 @@ export function decideConfiguredAccess(
   return { text: configured || null, textBeforeFile: textBeforeFile === undefined ? text : textBeforeFile };
 }
 
-/** Digests of the access rules in files: those that were applied last, and those that the last start had. */
+/** Digests of the access rules in files. */
 export interface DeclaredAccess {
-  readonly applied?: string | undefined;
-  readonly started?: string | undefined;
+  /** Those that were applied, oldest first. */
+  readonly applied: readonly string[];
+  /** By member, those that its last start had. */
+  readonly started: Readonly<Record<string, string>>;
+}
+
+const MAX_APPLIED_DIGESTS = 16;
+
+/** Returns the record after the rules with this digest were applied. */
+export function recordAppliedAccess(record: DeclaredAccess | undefined, digest: string): DeclaredAccess {
+  if (record?.applied.at(-1) === digest) return record;
+  return { started: {}, ...record, applied: [...(record?.applied ?? []), digest].slice(-MAX_APPLIED_DIGESTS) };
 }
 
 /**
- * Decides whether a start applies its `accessRules`, and returns the next record. Rules that a start or `understudy
- * apply` has had last are not applied again, because the present ones are then an operator's later work. `configured`
- * is the digest of a text, or as for {@link decideConfiguredAccess}.
+ * Decides whether a start applies its `accessRules`, and returns the next record. It does not apply rules that it had at
+ * its last start, or that the cluster has had since, because the present ones are then someone's later work.
+ * `configured` is the digest of a text, or as for {@link decideConfiguredAccess}.
  */
 export function decideStartAccess(
   record: DeclaredAccess | undefined,
+  member: string,
   configured: string | false | null,
 ): { readonly applies: boolean; readonly record: DeclaredAccess | undefined } {
-  if (configured === null) return { applies: false, record };
-  if (configured === false) return { applies: true, record: record?.started === undefined ? record : undefined };
-  if (configured === record?.started) return { applies: false, record };
-  return { applies: configured !== record?.applied, record: { applied: configured, started: configured } };
+  const { applied = [], started = {} } = record ?? {};
+  const last = Object.hasOwn(started, member) ? started[member]! : '';
+  if (configured === null || configured === last) return { applies: false, record };
+  if (configured === false) return { applies: true, record: Object.keys(started).length === 0 ? record : undefined };
+  const applies = !applied.includes(configured, applied.lastIndexOf(last) + 1);
+  const next = applies ? recordAppliedAccess(record, configured) : record!;
+  return { applies, record: { ...next, started: { ...started, [member]: configured } } };
 }
 
 /** Returns why these rules must not be used, as a clause, or null if they admit somebody. */

@@ -80,6 +80,7 @@ const ROLE_KEYS = {
   connectionLimit: limit.describe('The most connections that the role may have, or -1 for no limit.'),
   settings: settings.describe("Defaults of PostgreSQL's settings for the role's sessions."),
   memberOf: listOf(role).describe('Roles whose privileges this one has.'),
+  inherit: flag.describe('Whether the role uses the privileges of its groups without SET ROLE. Default: true.'),
   superuser: flag.describe('Whether the role passes every check of privileges.'),
   createDatabase: flag.describe('Whether the role may create databases.'),
   createRole: flag.describe('Whether the role may create roles.'),
@@ -150,9 +151,13 @@ class Parser {
     if (entries.length > MAX_DECLARED[group])
       this.problems.push({ path: [group], message: `has more than ${MAX_DECLARED[group]} entries` });
     for (const [entryName, entry] of entries.slice(0, MAX_DECLARED[group])) {
-      const fields = this.#listEntries([group, entryName], entry).flatMap(([key, field]) => {
+      const fields = this.#listEntries([group, entryName], entry).flatMap(([typedKey, field]) => {
+        // Without a space after the colon, the password is a part of the key.
+        const key = /^password\W/.test(typedKey) ? 'password' : typedKey;
         const path = [group, entryName, key];
-        if (Object.hasOwn(keys, key)) return field === null ? [] : [[key, this.#check(path, keys[key]!, field)]];
+        // An empty source is usually a template's unset variable.
+        if (Object.hasOwn(keys, key))
+          return field === null && !key.startsWith('password') ? [] : [[key, this.#check(path, keys[key]!, field)]];
         const message = REFUSED_KEYS.get(`${group} ${key}`) ?? `is unknown.${didYouMean(key, Object.keys(keys))}`;
         this.problems.push({ path, message });
         return [];

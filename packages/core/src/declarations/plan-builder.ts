@@ -1,8 +1,8 @@
 // Collects a plan item by item, and decides which differences may be acted on.
 //
 // An item is the smallest thing that a file declares, such as one membership. `understudy apply` acts on every
-// difference. A start acts only on an item that is new both to its own file and to the cluster: otherwise the
-// difference is someone's later work, such as an emergency lock-out.
+// difference. A start acts only on a value that its own file did not have at the last start, and that the cluster has not
+// had since. Any other difference is someone's later work, such as an emergency lock-out or a newer file.
 
 import { showName } from './sql-text.ts';
 import type { Action, FilePath, Plan, PlanInputs, Problem, Step } from './types.ts';
@@ -11,7 +11,7 @@ export type Subject = readonly [kind: 'role' | 'database', name: string];
 export type ItemKey = readonly [...Subject, ...string[]];
 
 /** Recorded before an item's steps, so that they can be finished or taken back after an interruption. */
-const PENDING = 'pending';
+export const PENDING = 'pending';
 /** The value of an item that its key describes completely. */
 const HELD = 'held';
 
@@ -43,6 +43,7 @@ export class PlanBuilder {
   readonly notes: string[] = [];
   readonly #steps: Step[] = [];
   readonly #records = new Map<string, string | null>();
+  readonly #declaredIds = new Set<string>();
   readonly #items = new Map<string, string>();
   readonly #appliedKeys: ReadonlyMap<string, readonly ItemKey[]>;
   /** By subject: true if it is being created, so that all its items are new, and false if it stays out of reach. */
@@ -57,14 +58,16 @@ export class PlanBuilder {
 
   /** Declares an item. `steps` make it hold, and are empty if it does. Returns false if they will not run. */
   declare({ key, value = HELD, equivalents = [], needs = [] }: Item, steps: readonly Step[]): boolean {
-    const { catalog, lastStart, declarations } = this.inputs;
+    const { catalog, start, declarations } = this.inputs;
     const id = toItemId(key);
     const isSame = (other: string | undefined): other is string => other === value || equivalents.includes(other!);
-    const [applied, started] = [catalog.applied.get(id), lastStart?.get(id)];
+    const [applied, started] = [catalog.applied.get(id), start?.items.get(id)];
+    this.#declaredIds.add(id);
     this.#items.set(id, isSame(started) ? started : value);
     const isCreated = this.#isCreated.get(toItemId(key.slice(0, 2)));
     if (isCreated === false) return false;
-    const isNew = isCreated ?? (lastStart === null || !(isSame(applied) || isSame(started)));
+    const isKnown = start?.onlyRecords || [applied, started, ...(start?.superseded.get(id) ?? [])].some(isSame);
+    const isNew = isCreated ?? (start === null || !isKnown);
     const missing = needs.filter(([role]) => !this.existingRoles.has(role));
     for (const [role, path] of missing)
       if (isNew && !declarations.roles.has(role))
@@ -75,9 +78,17 @@ export class PlanBuilder {
     if (!isNew || missing.length > 0) return this.#leaveAlone(steps);
     this.#steps.push(...steps);
     // The steps for roles commit together with the records.
-    if (steps.some(({ action }) => action.kind !== 'role')) this.#records.set(id, PENDING);
-    else if (!isSame(applied)) this.#records.set(id, value);
+    if (steps.some(({ action }) => action.kind !== 'role')) {
+      this.#records.set(id, PENDING);
+      this.#keepStarted(id);
+    } else if (!isSame(applied)) this.#records.set(id, value);
     return true;
+  }
+
+  #keepStarted(id: string): void {
+    const started = this.inputs.start?.items.get(id);
+    if (started === undefined) this.#items.delete(id);
+    else this.#items.set(id, started);
   }
 
   /** Says whether the steps create a subject that is missing. Call this before its other items are declared. */
@@ -85,14 +96,14 @@ export class PlanBuilder {
     this.#isCreated.set(toItemId(subject), isCreated);
   }
 
-  /** Returns true if the item's steps were begun, and it has not been seen to hold since. */
-  isPending(key: ItemKey): boolean {
-    return this.inputs.catalog.applied.get(toItemId(key)) === PENDING;
+  /** Returns the item's applied value, which is {@link PENDING} while its steps may be unfinished. */
+  getApplied(key: ItemKey): string | undefined {
+    return this.inputs.catalog.applied.get(toItemId(key));
   }
 
   /** Lists the subject's applied items that have not been declared so far. */
   listUndeclared(subject: Subject): readonly ItemKey[] {
-    return (this.#appliedKeys.get(toItemId(subject)) ?? []).filter(key => !this.#items.has(toItemId(key)));
+    return (this.#appliedKeys.get(toItemId(subject)) ?? []).filter(key => !this.#declaredIds.has(toItemId(key)));
   }
 
   /** Lists the names of the subjects of this kind that have applied items. */
@@ -103,11 +114,14 @@ export class PlanBuilder {
   /** Takes back an item that is no longer declared. A start does so only if its own file has had the item. */
   retire(key: ItemKey, steps: readonly Step[]): void {
     const id = toItemId(key);
-    const { lastStart, isFirstStart } = this.inputs;
+    const { start } = this.inputs;
     if (this.#isCreated.get(toItemId(key.slice(0, 2))) === false) return;
-    if (isFirstStart || lastStart?.has(id) === false) this.#leaveAlone(steps);
-    else if (steps.length > 0) this.#steps.push(...steps);
-    else this.#records.set(id, null);
+    if (start !== null && (start.isFirst || start.onlyRecords || !start.items.has(id))) this.#leaveAlone(steps);
+    else if (steps.length === 0) this.#records.set(id, null);
+    else {
+      this.#steps.push(...steps);
+      this.#keepStarted(id);
+    }
   }
 
   #leaveAlone(steps: readonly Step[]): false {

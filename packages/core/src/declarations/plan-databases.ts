@@ -1,7 +1,7 @@
 // Plans the databases: their creation, owners, settings and extensions.
 
 import { ROUTER_ROLE } from '../cluster/managed-roles.ts';
-import type { ItemKey, PlanBuilder } from './plan-builder.ts';
+import { type ItemKey, PENDING, type PlanBuilder } from './plan-builder.ts';
 import { planPrivileges } from './plan-privileges.ts';
 import { planSettings } from './plan-settings.ts';
 import { quoteIdentifier, showName } from './sql-text.ts';
@@ -21,7 +21,7 @@ export function planDatabase(plan: PlanBuilder, name: string, declared: Database
 
   if (declared.isPartial) {
     if (database === undefined) plan.notes.push(`The database ${shown} does not exist.`);
-  } else if (database === undefined || (!database.allowsConnections && plan.isPending(key))) {
+  } else if (database === undefined || (!database.allowsConnections && plan.getApplied(key) === PENDING)) {
     // The database admits nobody until it is closed to other roles. The router may be connected to template1.
     const create = `CREATE DATABASE ${quoted} TEMPLATE template0 OWNER ${quoteIdentifier(owner)} ALLOW_CONNECTIONS false`;
     const open = `REVOKE ALL ON DATABASE ${quoted} FROM PUBLIC; GRANT CONNECT ON DATABASE ${quoted} TO ${ROUTER_ROLE};
@@ -36,22 +36,34 @@ export function planDatabase(plan: PlanBuilder, name: string, declared: Database
         action: { kind: 'database', database: name, sql },
       });
     }
-    const isCreated = plan.declare({ key, needs }, steps);
+    // After a mistake nothing runs, but the database's other keys are still checked.
+    const isCreated = plan.declare({ key, needs }, steps) || plan.problems.length > 0;
     plan.recordMissing(['database', name], isCreated);
     if (isCreated) contents = describeNewDatabase(name, owner);
   } else plan.declare({ key }, []);
 
   if (declared.owner !== undefined) {
-    const statements = [`ALTER DATABASE ${quoted} OWNER TO ${quoteIdentifier(declared.owner)}`];
-    const text = `make ${showName(declared.owner)} the owner of ${shown}`;
-    const step: Step = { text, path: [...path, 'owner'], action: { kind: 'cluster', statements } };
-    if (plan.declare({ key: [...key, 'owner'], value: declared.owner, needs }, owner === declared.owner ? [] : [step]))
-      owner = declared.owner;
+    const [role, shownRole] = [quoteIdentifier(declared.owner), showName(declared.owner)];
+    const toSteps = (isNeeded: boolean, text: string, sql: string): Step[] =>
+      isNeeded ? [{ text, path: [...path, 'owner'], action: { kind: 'cluster', statements: [sql] } }] : [];
+    const steps = [
+      ...toSteps(
+        owner !== declared.owner,
+        `make ${shownRole} the owner of ${shown}`,
+        `ALTER DATABASE ${quoted} OWNER TO ${role}`,
+      ),
+      ...toSteps(
+        database?.admitsOwner === false,
+        `let ${shownRole} connect to ${shown}`,
+        `GRANT CONNECT ON DATABASE ${quoted} TO ${role}`,
+      ),
+    ];
+    if (plan.declare({ key: [...key, 'owner'], value: declared.owner, needs }, steps)) owner = declared.owner;
   }
   if (contents === null) plan.recordMissing(['database', name], false);
   if (contents === null && database !== undefined) {
     const message = 'allows no connections (ALLOW_CONNECTIONS), so it cannot be checked';
-    if (plan.inputs.lastStart === null) plan.problems.push({ path, message });
+    if (plan.inputs.start === null) plan.problems.push({ path, message });
     else plan.notes.push(`The database ${shown} ${message}.`);
   }
   for (const extension of new Set(declared.extensions)) {

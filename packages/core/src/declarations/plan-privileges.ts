@@ -2,7 +2,7 @@
 
 import { OWN_ROLES } from '../cluster/managed-roles.ts';
 import { pluralize } from '../cluster/wording/plural.ts';
-import type { PlanBuilder } from './plan-builder.ts';
+import type { ItemKey, PlanBuilder } from './plan-builder.ts';
 import { quoteIdentifier, showName } from './sql-text.ts';
 import type { DatabaseDeclaration, FilePath, ObjectGroup, ObjectKind, Step } from './types.ts';
 
@@ -45,17 +45,26 @@ const listPrivileges = (group: ObjectGroup, access: Access | undefined): readonl
 const has = (group: ObjectGroup, role: string, privilege: string): boolean =>
   group.grants.some(grant => grant.role === role && grant.privilege === privilege && grant.isByOwner);
 
-/** `owner` is the role that owns the database once the earlier steps have run. */
+/** `actualOwner` is the role that owns the database once the earlier steps have run. */
 export function planPrivileges(
   plan: PlanBuilder,
   database: string,
   declared: DatabaseDeclaration,
-  owner: string,
+  actualOwner: string,
   objects: readonly ObjectGroup[],
 ): void {
-  const groups = completeGroups(objects, owner);
-  const toSteps = (text: string, path: FilePath, statements: readonly string[]): Step[] =>
-    statements.length === 0 ? [] : [{ text, path, action: { kind: 'database', database, sql: statements.join('; ') } }];
+  const listApplied = (): readonly ItemKey[] =>
+    plan.listUndeclared(['database', database]).filter(([, , item]) => item === 'readers' || item === 'writers');
+  // To a start, an owner that was changed by hand is no new declaration.
+  const intendedOwner = declared.owner ?? (plan.inputs.start ? listApplied()[0]?.[4] : undefined);
+  const owner = intendedOwner !== undefined && plan.existingRoles.has(intendedOwner) ? intendedOwner : actualOwner;
+  const groups = completeGroups(objects, owner, actualOwner);
+  const toSteps = (text: string, path: FilePath, statements: readonly string[]): Step[] => {
+    // A table that is not committed yet would get neither the grant nor the new default privileges.
+    const afterMigrationsOf = statements.some(each => each.includes('DEFAULT PRIVILEGES GRANT')) ? owner : undefined;
+    const action = { kind: 'database', database, sql: statements.join('; '), afterMigrationsOf } as const;
+    return statements.length === 0 ? [] : [{ text, path, action }];
+  };
   const describe = ({ level, role }: Access, verb: string, preposition: string): string =>
     `${verb} ${level === 'readers' ? 'reading' : 'writing'} in ${showName(database)} ${preposition} ${showName(role)}`;
 
@@ -69,15 +78,14 @@ export function planPrivileges(
         const missing = listPrivileges(group, access).filter(each => !has(group, role, each));
         return group.isOfExtension ? [] : formatChange('GRANT', group, missing, role);
       });
-      const key = ['database', database, level, role, owner] as const;
+      const key = ['database', database, level, role, intendedOwner ?? owner] as const;
       plan.declare({ key, needs: [[role, path]] }, toSteps(describe(access, 'grant', 'to'), path, statements));
     }
 
   const former: Access[] = [];
-  for (const key of plan.listUndeclared(['database', database])) {
+  for (const key of listApplied()) {
     const [, , level, role = '', formerOwner = ''] = key;
-    if (level !== 'readers' && level !== 'writers') continue;
-    const access: Access = { level, role, owner: formerOwner };
+    const access: Access = { level: level as Level, role, owner: formerOwner };
     former.push(access);
     const statements = groups.flatMap(group => {
       const kept = listPrivileges(group, wanted.get(role));
@@ -92,13 +100,13 @@ export function planPrivileges(
 }
 
 /** Sorts the groups, and adds those for the default privileges that the owner has never changed. */
-function completeGroups(objects: readonly ObjectGroup[], owner: string): readonly ObjectGroup[] {
+function completeGroups(objects: readonly ObjectGroup[], owner: string, actualOwner: string): readonly ObjectGroup[] {
   if (objects.length === 0) return [];
   const unchanged = KINDS.filter(
     kind => isFuture(kind) && !objects.some(each => each.kind === kind && each.owner === owner),
   );
   return [
-    ...objects.map(group => (group.kind === 'DATABASE' ? { ...group, owner } : group)),
+    ...objects.map(group => (group.kind === 'DATABASE' ? { ...group, owner: actualOwner } : group)),
     ...unchanged.map(kind => ({ kind, owner, names: [], isOfExtension: false, grants: [] })),
   ].sort((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind));
 }
@@ -146,12 +154,15 @@ function listOtherGrants(
   );
 }
 
+/** Returns one sentence for each other role's tables, and for its schemas that not every role may use. */
 function listOtherOwners(database: string, groups: readonly ObjectGroup[], owner: string): string[] {
-  const tables = groups.filter(
-    each => each.kind === 'TABLE' && each.owner !== owner && !follows(each) && !each.isOfExtension,
-  );
-  return [...Map.groupBy(tables, each => each.owner)].map(([other, own]) => {
+  const isOpen = ({ grants }: ObjectGroup): boolean =>
+    grants.some(({ role, privilege }) => role === null && privilege === 'USAGE');
+  const foreign = groups.filter(each => each.owner !== owner && !follows(each) && !each.isOfExtension);
+  const closed = foreign.filter(each => each.kind === 'TABLE' || (each.kind === 'SCHEMA' && !isOpen(each)));
+  return [...Map.groupBy(closed, each => `${each.kind} ${each.owner}`).values()].map(own => {
     const names = own.flatMap(each => each.names);
-    return `The readers and writers of ${showName(database)} get nothing on ${pluralize(names.length, 'table')} of ${showName(other)}, such as ${showName(names[0]!)}.`;
+    const count = pluralize(names.length, own[0]!.kind.toLowerCase());
+    return `The readers and writers of ${showName(database)} get nothing on ${count} of ${showName(own[0]!.owner)}, such as ${showName(names[0]!)}.`;
   });
 }

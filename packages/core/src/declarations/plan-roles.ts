@@ -1,12 +1,13 @@
 // Plans the roles: their existence, attributes, passwords and memberships, and the removal of absent ones.
 
-import type { ItemKey, PlanBuilder } from './plan-builder.ts';
+import { type ItemKey, PENDING, type PlanBuilder } from './plan-builder.ts';
 import { planSettings } from './plan-settings.ts';
 import { quoteIdentifier, quoteLiteral, showName } from './sql-text.ts';
 import { type CatalogRole, ROLE_ATTRIBUTES, type RoleAttribute, type RoleDeclaration, type Step } from './types.ts';
 
 const NEW_ROLE: CatalogRole = {
   login: false,
+  inherit: true,
   superuser: false,
   createDatabase: false,
   createRole: false,
@@ -62,6 +63,12 @@ function planCreation(plan: PlanBuilder, name: string, { login = true, isPartial
 function planRole(plan: PlanBuilder, name: string, declared: RoleDeclaration, role: CatalogRole): void {
   const shown = showName(name);
   const { login = true, isPartial } = declared;
+  const exists = !isPartial && plan.inputs.catalog.roles.has(name);
+  const wasRemoved = ['absent', PENDING].includes(plan.getApplied(['role', name])!);
+  if (exists && !plan.declare({ key: ['role', name], value: 'present' }, []) && wasRemoved) {
+    plan.notes.push(`The role ${shown} was declared as absent later.`);
+    plan.recordMissing(['role', name], false);
+  }
   const password = plan.inputs.passwords.get(name);
   if (password !== undefined) {
     const { verifier, matching } = password;
@@ -72,7 +79,6 @@ function planRole(plan: PlanBuilder, name: string, declared: RoleDeclaration, ro
     );
   }
   if (isPartial) return;
-  if (plan.inputs.catalog.roles.has(name)) plan.declare({ key: ['role', name], value: 'present' }, []);
   const loginStep = alterRole(
     name,
     login ? `let ${shown} log in` : `keep ${shown} from logging in`,
@@ -81,10 +87,15 @@ function planRole(plan: PlanBuilder, name: string, declared: RoleDeclaration, ro
   );
   plan.declare({ key: ['role', name, 'login'], value: String(login) }, role.login === login ? [] : [loginStep]);
   if (login && role.isExpired) plan.notes.push(`The password of ${shown} has expired (VALID UNTIL).`);
+  planAttributes(plan, name, declared, role);
+}
 
-  const undeclared = new Map(plan.listUndeclared(['role', name]).map(key => [key[2], key]));
+/** Also takes back the items of the role that are no longer declared, except its memberships. */
+function planAttributes(plan: PlanBuilder, name: string, declared: RoleDeclaration, role: CatalogRole): void {
+  const shown = showName(name);
+  const undeclared = new Set(plan.listUndeclared(['role', name]).map(([, , item]) => item));
   // Without its key, a password stays: the role may still need it, and the file may just lack access to the secret.
-  if (undeclared.has('password')) plan.retire(toPasswordKey(name), []);
+  for (const item of ['password', 'login']) if (undeclared.has(item)) plan.retire(['role', name, item], []);
   for (const key of ['connectionLimit', ...(Object.keys(ROLE_ATTRIBUTES) as RoleAttribute[])] as const) {
     const value = declared[key] ?? NEW_ROLE[key];
     const clause =
@@ -113,9 +124,13 @@ function planRevocations(plan: PlanBuilder, name: string, declaredGroups: readon
   }
 }
 
-function planMemberships(plan: PlanBuilder, name: string, { memberOf = [], isPartial }: RoleDeclaration): void {
+function planMemberships(
+  plan: PlanBuilder,
+  name: string,
+  { memberOf = [], inherit = true, isPartial }: RoleDeclaration,
+): void {
   if (isPartial) return;
-  const others = new Set(plan.inputs.catalog.roles.get(name)?.memberOf.map(({ role }) => role));
+  const present = plan.inputs.catalog.roles.get(name)?.memberOf ?? [];
   for (const group of new Set(memberOf)) {
     const sql = `GRANT ${quoteIdentifier(group)} TO ${quoteIdentifier(name)}`;
     const step = roleStep(
@@ -125,12 +140,18 @@ function planMemberships(plan: PlanBuilder, name: string, { memberOf = [], isPar
       'memberOf',
       memberOf.indexOf(group),
     );
-    plan.declare(
-      { key: ['role', name, 'memberOf', group], needs: [[group, step.path]] },
-      others.delete(group) ? [] : [step],
-    );
+    // Another role's grant ends with that role's own membership.
+    const own = present.find(({ role, isRevocable }) => role === group && isRevocable);
+    plan.declare({ key: ['role', name, 'memberOf', group], needs: [[group, step.path]] }, own ? [] : [step]);
+    if (own && inherit && !present.some(({ role, inherits }) => role === group && inherits))
+      plan.notes.push(`The role ${showName(name)} has the privileges of ${showName(group)} only after SET ROLE.`);
   }
-  for (const [, , item, group] of plan.listUndeclared(['role', name])) if (item === 'memberOf') others.delete(group!);
+  const isApplied = (group: string): boolean => plan.getApplied(['role', name, 'memberOf', group]) !== undefined;
+  const others = new Set(
+    present.flatMap(({ role, isRevocable }) =>
+      memberOf.includes(role) || (isRevocable && isApplied(role)) ? [] : role,
+    ),
+  );
   if (others.size > 0)
     plan.notes.push(
       `The role ${showName(name)} has memberships that are not declared: ${[...others].map(showName).join(', ')}.`,
@@ -159,19 +180,17 @@ function planAbsence(plan: PlanBuilder, name: string): void {
       steps.push(alterRole(name, `lock out ${shown}`, 'NOLOGIN PASSWORD NULL', 'absent'));
     if (role.login || rolesWithSessions.has(name))
       steps.push({ text: `end the sessions of ${shown}`, path, action: { kind: 'end-sessions', role: name } });
-    const owned = role.dependencies.filter(({ isOwner }) => isOwner);
     const databases = [...new Set(role.dependencies.flatMap(({ database }) => database ?? []))];
-    if (owned.length === 0)
-      steps.push({ text: `drop the role ${shown}`, path, action: { kind: 'drop-role', role: name, databases } });
-    else {
-      const places = owned.map(({ database }) =>
-        database === null ? 'a database or tablespace' : `objects in ${showName(database)}`,
-      );
-      plan.notes.push(
-        `The role ${shown} is not dropped, because it owns ${places.join(' and ')}. REASSIGN OWNED passes them on.`,
-      );
-    }
+    const reasons = role.dependencies.flatMap(({ database, isOwner, isGrantor }) => [
+      ...(isOwner
+        ? [database === null ? 'owns a database or tablespace' : `owns objects in ${showName(database)}`]
+        : []),
+      ...(isGrantor ? ['has granted memberships that would end with it'] : []),
+    ]);
+    if (reasons.length > 0) plan.notes.push(`The role ${shown} is not dropped, because it ${reasons.join(' and ')}.`);
+    else steps.push({ text: `drop the role ${shown}`, path, action: { kind: 'drop-role', role: name, databases } });
   }
   plan.declare({ key: ['role', name], value: 'absent' }, steps);
-  for (const key of plan.listUndeclared(['role', name])) if (key[2] !== 'memberOf') plan.retire(key, []);
+  // A role that stays must not keep a right that a later declaration would not give it.
+  planAttributes(plan, name, {}, role !== undefined && steps.at(-1)?.action.kind !== 'drop-role' ? role : NEW_ROLE);
 }

@@ -18,7 +18,7 @@ export function planDeclarations(inputs: PlanInputs): Plan {
   for (const [name, declared] of inputs.declarations.databases) planDatabase(plan, name, declared);
   reportOtherMembers(plan);
   // A start's file may be one of several, and would say this each time.
-  if (inputs.lastStart === null) reportUnnamed(plan);
+  if (inputs.start === null) reportUnnamed(plan);
   return plan.build();
 }
 

@@ -2,6 +2,7 @@
 
 /** The optional attributes of a role, each with its keyword in ALTER ROLE. */
 export const ROLE_ATTRIBUTES = {
+  inherit: 'INHERIT',
   superuser: 'SUPERUSER',
   createDatabase: 'CREATEDB',
   createRole: 'CREATEROLE',
@@ -68,10 +69,14 @@ export interface CatalogRole extends Readonly<Record<RoleAttribute, boolean>> {
   readonly connectionLimit: number;
   readonly verifier: string | null;
   readonly settings: SessionDefaults;
-  /** A membership that an ordinary role has granted is not revocable by a superuser's plain REVOKE. */
-  readonly memberOf: readonly { readonly role: string; readonly isRevocable: boolean }[];
-  /** Where objects mention the role. `database` is null for the databases and tablespaces themselves. */
-  readonly dependencies: readonly { readonly database: string | null; readonly isOwner: boolean }[];
+  /** A superuser's REVOKE does not remove a membership that another role has granted. */
+  readonly memberOf: readonly { readonly role: string; readonly inherits: boolean; readonly isRevocable: boolean }[];
+  /** Where objects mention the role. `database` is null for databases, tablespaces and memberships. */
+  readonly dependencies: readonly {
+    readonly database: string | null;
+    readonly isOwner: boolean;
+    readonly isGrantor: boolean;
+  }[];
 }
 
 /** A FUTURE kind stands for the owner's default privileges. Apply never changes an OTHER object, such as a column. */
@@ -98,6 +103,8 @@ export interface DatabaseContents {
 export interface CatalogDatabase {
   readonly owner: string;
   readonly allowsConnections: boolean;
+  /** False if the owner's own CONNECT was revoked. */
+  readonly admitsOwner: boolean;
   readonly settings: SessionDefaults;
   /** Null if the database is not declared, or allows no connections. */
   readonly contents: DatabaseContents | null;
@@ -117,6 +124,18 @@ export interface Catalog {
   readonly applied: Items;
 }
 
+/** What a start knows of the past. plan-builder.ts has the rule. */
+export interface StartHistory {
+  /** The items that its file had at the last start. */
+  readonly items: Items;
+  /** True if `items` are those of other files, because this one has had no start. */
+  readonly isFirst: boolean;
+  /** By item, the applied values that were replaced or taken back since the last start. */
+  readonly superseded: ReadonlyMap<string, readonly string[]>;
+  /** True if nothing counts as new, as in a fork, which must stay as it was. */
+  readonly onlyRecords: boolean;
+}
+
 export interface PlanInputs {
   readonly declarations: Declarations;
   /** By role. */
@@ -126,10 +145,8 @@ export interface PlanInputs {
   readonly rolesWithSessions: ReadonlySet<string>;
   /** The cluster's superuser, which owns a database for which no owner is declared. */
   readonly superuserRole: string;
-  /** For a start, the items that its file had at the last one. Null makes every difference a step. */
-  readonly lastStart: Items | null;
-  /** True if `lastStart` holds the items of other files, because this one has had no start. */
-  readonly isFirstStart: boolean;
+  /** Null for `understudy apply`, which acts on every difference. */
+  readonly start: StartHistory | null;
 }
 
 export type Action =
@@ -138,8 +155,13 @@ export type Action =
   | { readonly kind: 'end-sessions'; readonly role: string }
   /** Each statement commits by itself. `rehearsal` fails for the same bad values, and can be rolled back. */
   | { readonly kind: 'cluster'; readonly statements: readonly string[]; readonly rehearsal?: string }
-  /** The text runs in one transaction in that database. */
-  | { readonly kind: 'database'; readonly database: string; readonly sql: string }
+  /** The text runs in one transaction there, after the open migrations of the role `afterMigrationsOf` have ended. */
+  | {
+      readonly kind: 'database';
+      readonly database: string;
+      readonly sql: string;
+      readonly afterMigrationsOf?: string | undefined;
+    }
   /** `databases` mention the role in privileges. */
   | { readonly kind: 'drop-role'; readonly role: string; readonly databases: readonly string[] }
   | { readonly kind: 'extension'; readonly database: string; readonly name: string };
@@ -159,6 +181,6 @@ export interface Plan {
   readonly problems: readonly Problem[];
   /** The changes of `Catalog.applied` to store before any step. Null deletes an item. */
   readonly records: ReadonlyMap<string, string | null>;
-  /** All declared items: the next `lastStart`. */
+  /** The next `StartHistory.items`. An item whose steps may still fail keeps its former value. */
   readonly items: Items;
 }

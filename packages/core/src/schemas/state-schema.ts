@@ -256,7 +256,7 @@ const schema = z.looseObject({
       textBeforeFile: z.string().nullable().optional(),
     })
     .optional(),
-  declaredAccess: z.looseObject({ applied: z.string().optional(), started: z.string().optional() }).optional(),
+  declaredAccess: z.looseObject({ applied: z.array(z.string()), started: z.record(z.string(), z.string()) }).optional(),
   applicationVerifier: z.string().optional(),
   archive: z
     .looseObject({

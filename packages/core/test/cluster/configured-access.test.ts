@@ -4,6 +4,7 @@ import {
   type DeclaredAccess,
   decideConfiguredAccess,
   decideStartAccess,
+  recordAppliedAccess,
 } from '../../src/cluster/index.ts';
 
 /** A step is the `accessRules` of a starting member, or the rules that an operator sets. */
@@ -29,6 +30,7 @@ test.each<[string, (string | false | { readonly apply: string })[], boolean]>([
   ['does not repeat its rules', ['a', 'a'], false],
   ['does not repeat those of `apply`', ['a', { apply: 'b' }, 'b'], false],
   ['does not undo `apply` with its old rules', ['a', { apply: 'b' }, 'a'], false],
+  ['does not return to rules that were replaced since', ['a', { apply: 'b' }, { apply: 'c' }, 'b'], false],
   ['returns to earlier rules', ['a', 'b', 'a'], true],
   ['applies rules again that were taken back', ['a', false, 'a'], true],
 ])('G16: a start %s', (_, steps, expected) => {
@@ -36,7 +38,7 @@ test.each<[string, (string | false | { readonly apply: string })[], boolean]>([
   for (const step of steps)
     last =
       typeof step === 'object'
-        ? { applies: true, record: { ...last.record, applied: step.apply } }
-        : decideStartAccess(last.record, step);
+        ? { applies: true, record: recordAppliedAccess(last.record, step.apply) }
+        : decideStartAccess(last.record, 'n1', step);
   expect(last.applies).toBe(expected);
 });

@@ -6,6 +6,7 @@ import { type CatalogRole, parseDeclarations, planDeclarations } from '../../src
 const MEMBERSHIP = JSON.stringify(['role', 'ana', 'memberOf', 'analysts']);
 const ROLE: CatalogRole = {
   login: true,
+  inherit: true,
   superuser: false,
   createDatabase: false,
   createRole: false,
@@ -20,7 +21,7 @@ const ROLE: CatalogRole = {
 };
 
 /** `file` has the membership, `catalog` too, it is recorded as `applied`, and the last start's file had it. */
-type Fact = 'file' | 'catalog' | 'applied' | 'pending' | 'started' | 'first start' | 'explicit';
+type Fact = 'file' | 'catalog' | 'applied' | 'pending' | 'started' | 'superseded' | 'first start' | 'fork' | 'explicit';
 
 test.each<[string, Fact[], 'add' | 'remove' | 'nothing']>([
   ['it is new', ['file'], 'add'],
@@ -28,6 +29,8 @@ test.each<[string, Fact[], 'add' | 'remove' | 'nothing']>([
   ['an operator has revoked it', ['file', 'applied', 'started'], 'nothing'],
   ['an operator has revoked it after `apply` or another member', ['file', 'applied'], 'nothing'],
   ['a newer file has removed it', ['file', 'started'], 'nothing'],
+  ['`apply` has added it, and a newer file has removed it', ['file', 'superseded'], 'nothing'],
+  ['the cluster is a fork', ['file', 'fork'], 'nothing'],
   ['`apply` follows an operator', ['file', 'applied', 'started', 'explicit'], 'add'],
   ['its own file has lost it', ['catalog', 'applied', 'started'], 'remove'],
   ['a newer file has added it', ['catalog', 'applied'], 'nothing'],
@@ -43,13 +46,19 @@ test.each<[string, Fact[], 'add' | 'remove' | 'nothing']>([
       major: 18,
       roles: new Map([
         ['analysts', ROLE],
-        ['ana', { ...ROLE, memberOf: has('catalog') ? [{ role: 'analysts', isRevocable: true }] : [] }],
+        ['ana', { ...ROLE, memberOf: has('catalog') ? [{ role: 'analysts', inherits: true, isRevocable: true }] : [] }],
       ]),
       databases: new Map(),
       applied: toItems(has('pending') ? 'pending' : has('applied') && 'held'),
     },
-    lastStart: has('explicit') ? null : toItems(has('started') && 'held'),
-    isFirstStart: has('first start'),
+    start: has('explicit')
+      ? null
+      : {
+          items: toItems(has('started') && 'held'),
+          isFirst: has('first start'),
+          superseded: new Map(has('superseded') ? [[MEMBERSHIP, ['held']]] : []),
+          onlyRecords: has('fork'),
+        },
     passwords: new Map(),
     rolesWithSessions: new Set(),
     superuserRole: 'postgres',

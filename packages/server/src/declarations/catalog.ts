@@ -19,24 +19,26 @@ const settingsSql = (condition: string): string => `(SELECT coalesce(json_object
  * role. A superuser's GRANT counts as that of the bootstrap superuser, whose OID is 10.
  */
 const MEMBERSHIPS_SQL = `SELECT coalesce(json_agg(json_build_object('role', pg_get_userbyid(roleid),
-    'isRevocable', grantor = 10 OR NOT to_jsonb(m) ? 'set_option')), '[]')
+    'inherits', coalesce((to_jsonb(m) ->> 'inherit_option')::bool, rolinherit), 'isRevocable', grantor = 10 OR NOT to_jsonb(m) ? 'set_option')), '[]')
   FROM pg_auth_members m WHERE member = r.oid
     AND NOT to_jsonb(m) @> '{"inherit_option": false, "set_option": false}'`;
 
 /** Default privileges have an owner, but are nobody's data. */
 const DEPENDENCIES_SQL = `SELECT coalesce(json_agg(d), '[]') FROM (
-    SELECT datname AS database, bool_or(deptype = 'o' AND classid <> 'pg_default_acl'::regclass) AS "isOwner"
+    SELECT datname AS database, bool_or(deptype = 'o' AND classid <> 'pg_default_acl'::regclass) AS "isOwner",
+      bool_or(classid = 'pg_auth_members'::regclass) AS "isGrantor"
     FROM pg_shdepend LEFT JOIN pg_database ON pg_database.oid = dbid
     WHERE rolname = ANY ($1) AND refclassid = 'pg_authid'::regclass AND refobjid = r.oid GROUP BY 1 ORDER BY 1) d`;
 
 const CLUSTER_SQL = `SELECT json_build_object('major', current_setting('server_version_num')::int / 10000,
   'roles', (SELECT json_agg(json_build_array(rolname, json_build_object('login', rolcanlogin, 'superuser', rolsuper,
     'createDatabase', rolcreatedb, 'createRole', rolcreaterole, 'replication', rolreplication, 'bypassRls', rolbypassrls,
-    'isExpired', coalesce(rolvaliduntil < now(), false), 'connectionLimit', rolconnlimit, 'verifier', rolpassword,
+    'inherit', rolinherit, 'isExpired', coalesce(rolvaliduntil < now(), false), 'connectionLimit', rolconnlimit, 'verifier', rolpassword,
     'settings', ${settingsSql('setdatabase = 0 AND setrole = r.oid')}, 'memberOf', (${MEMBERSHIPS_SQL}),
     'dependencies', (${DEPENDENCIES_SQL}))) ORDER BY rolname) FROM pg_authid r),
   'databases', (SELECT json_agg(json_build_array(datname, json_build_object('owner', pg_get_userbyid(datdba),
-    'allowsConnections', datallowconn, 'settings', ${settingsSql('setdatabase = d.oid AND setrole = 0')})))
+    'allowsConnections', datallowconn, 'admitsOwner', has_database_privilege(datdba, d.oid, 'CONNECT'),
+    'settings', ${settingsSql('setdatabase = d.oid AND setrole = 0')})))
     FROM pg_database d)) AS catalog`;
 
 const isOfExtensionSql = (alias: string): string =>

@@ -11,6 +11,7 @@ import {
   type RoleDeclaration,
   showName,
 } from '@understudy/core/declarations';
+import { errnoOf } from '@understudy/os';
 import { parseAccessRules } from '@understudy/postgres/config';
 import type { DeclaredPassword } from '../api/facade.ts';
 import { type ConfigFile, readReferencedFile } from '../settings/file.ts';
@@ -52,8 +53,9 @@ export async function readPasswords(file: ConfigFile, sources: PasswordSources):
         password: await readPassword(key, declared[key]!, getBaseDirectory(file.path, sources.cwd), sources),
       });
     } catch (error) {
-      const { message } = ((error as Error).cause ?? error) as Error;
-      passwords.push({ role, failure: message });
+      // The key's value is not shown, because people put the password itself there.
+      const errno = key === 'passwordFile' ? errnoOf((error as Error).cause) : null;
+      passwords.push({ role, failure: errno ? `the file cannot be read (${errno})` : (error as Error).message });
     }
   }
   return passwords;
@@ -73,7 +75,6 @@ async function readPassword(
       : key === 'passwordEnv'
         ? env[name]
         : await readSecret!(name);
-  // The value of the key is not shown, because people put the password itself there.
   if (typeof text !== 'string')
     throw new Error(
       key === 'passwordEnv' ? 'the variable is not set' : 'there is no such Secret with a key `password`',

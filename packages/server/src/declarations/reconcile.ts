@@ -1,20 +1,19 @@
 // Makes a cluster match a file's roles and databases: reads the catalogs, plans and acts, until a plan is empty.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type Items, type Plan, type Problem, planDeclarations, type Step } from '@understudy/core/declarations';
+import { type Plan, type Problem, planDeclarations, type Step } from '@understudy/core/declarations';
 import { sleep } from '@understudy/os';
 import { AGENT_DATABASE, type Connection } from '@understudy/postgres/client';
 import type { ApplyResult } from '../api/types.ts';
 import { readCatalog } from './catalog.ts';
 import { type DeclaredFile, toDeclarationsError } from './file.ts';
 import type { Primary } from './primary.ts';
-import { APPLIED, diffItems, readRecords, writeRecords } from './records.ts';
-import { type ClusterActions, isConnectionLoss, runOtherSteps, runRoleSteps } from './run-steps.ts';
+import { type Records, readRecords, type Start, writeRecords } from './records.ts';
+import { type ClusterActions, type Failure, isConnectionLoss, runOtherSteps, runRoleSteps } from './run-steps.ts';
 import { VerifierFinder } from './verifiers.ts';
 
 /** A pass may fail because of a migration or a failover, and what it does may need a further one. */
 const MAX_PASSES = 8;
-const MAX_FAILURES_OF_STEP = 2;
 const RETRY_DELAY_MS = 500;
 /** Two runs take turns. The lock is in the agents' database, where no application has locks. */
 const LOCK_SQL = "BEGIN; SET LOCAL lock_timeout = 0; SELECT pg_advisory_lock(hashtext('understudy apply')); COMMIT";
@@ -31,8 +30,8 @@ export interface ReconcileTarget extends ClusterActions {
 
 export interface ReconcileOptions {
   readonly dryRun?: boolean | undefined;
-  /** For a start: the name under which its file's items are remembered, and those to assume if there are none yet. */
-  readonly start?: { readonly source: string; readonly initialItems?: Items | undefined } | undefined;
+  /** Absent for `understudy apply`. */
+  readonly start?: Start | undefined;
 }
 
 /**
@@ -53,8 +52,8 @@ class Reconciler {
   readonly #options: ReconcileOptions;
   readonly #verifiers: VerifierFinder;
   readonly #changes = new Set<string>();
-  /** The reasons, by the text of the step. */
-  readonly #failures = new Map<string, string[]>();
+  /** By the text of the step. */
+  readonly #failures = new Map<string, Failure>();
   #lastPlan: Plan | null = null;
   #hasWritten = false;
 
@@ -75,7 +74,7 @@ class Reconciler {
       } catch (error) {
         if (pass < MAX_PASSES && isConnectionLoss(error)) await sleep(RETRY_DELAY_MS);
         else if (error instanceof UnderstudyError && !this.#hasWritten) throw error;
-        else return this.#finish([`check the cluster: ${(error as Error).message}`]);
+        else return this.#finish([(error as Error).message]);
       }
   }
 
@@ -83,9 +82,9 @@ class Reconciler {
   async #runPass(primary: Primary, connection: Connection, mayAct: boolean): Promise<ApplyResult | null> {
     const { dryRun, start } = this.#options;
     if (!dryRun) await connection.query(LOCK_SQL);
-    const records = await readRecords(connection);
+    const records = await readRecords(connection, start);
     const plan = (this.#lastPlan = await this.#plan(primary, connection, records));
-    const isGivenUp = ({ text }: Step): boolean => (this.#failures.get(text)?.length ?? 0) >= MAX_FAILURES_OF_STEP;
+    const isGivenUp = ({ text }: Step): boolean => this.#failures.get(text)?.isFinal === true;
     // A role must not be dropped while it has sessions.
     const stuckRoles = new Set(
       plan.steps.filter(each => isGivenUp(each) && each.path[0] === 'roles').map(({ path }) => path[1]),
@@ -100,50 +99,36 @@ class Reconciler {
       ...this.#declared.problems,
       ...plan.problems,
       ...extensions.problems,
-      ...(await runRoleSteps(connection, steps)),
+      ...(await runRoleSteps(connection, steps, dryRun ? null : this.#target)),
     ];
     if (problems.length > 0) throw toDeclarationsError(this.#declared.file, problems);
     if (dryRun) return { ...this.#finish([]), changes: steps.map(extensions.describe) };
-    await writeRecords(connection, APPLIED, plan.records);
-    if (start !== undefined && plan.steps.length === 0)
-      await writeRecords(connection, start.source, diffItems(records.get(start.source) ?? new Map(), plan.items));
+    await writeRecords(connection, plan, records, start);
     this.#hasWritten ||= steps.length > 0;
     await connection.query('COMMIT');
     if (steps.length === 0)
       return this.#finish(
-        plan.steps.map(({ text }) => `${text}: ${this.#failures.get(text)?.at(-1) ?? 'it is still to do'}`),
+        plan.steps.map(({ text }) => `${text}: ${this.#failures.get(text)?.why ?? 'it is still to do'}`),
       );
 
     for (const { action, text } of steps) if (action.kind === 'role') this.#changes.add(text);
     await runOtherSteps(primary, connection, steps, this.#target, (step, failure) => {
       if (failure === null) this.#changes.add(extensions.describe(step));
-      else this.#failures.getOrInsert(step.text, []).push(failure);
+      // One repetition gets past a concurrent change, such as a dropped table.
+      else this.#failures.set(step.text, { ...failure, isFinal: failure.isFinal || this.#failures.has(step.text) });
     });
     return null;
   }
 
-  async #plan(primary: Primary, connection: Connection, records: ReadonlyMap<string, Items>): Promise<Plan> {
-    const { start } = this.#options;
-    const declarations = this.#declared;
-    const catalog = await readCatalog(primary, connection, declarations, records.get(APPLIED) ?? new Map());
-    // A new member's file is not news where another member has started with the same items.
-    const ofOthers = (): Items =>
-      new Map([
-        ...(start?.initialItems ?? []),
-        ...[...records].flatMap(([source, items]) => (source === APPLIED ? [] : [...items])),
-      ]);
-    const own = start && records.get(start.source);
-    const lastStart = start ? (own ?? ofOthers()) : null;
-    const absent = [...declarations.roles].flatMap(([name, role]) =>
-      role.absent && catalog.roles.has(name) ? [name] : [],
-    );
+  async #plan(primary: Primary, connection: Connection, { applied, history }: Records): Promise<Plan> {
+    const catalog = await readCatalog(primary, connection, this.#declared, applied);
+    const absent = [...catalog.roles.keys()].filter(name => this.#declared.roles.get(name)?.absent);
     return planDeclarations({
-      declarations,
+      declarations: this.#declared,
       catalog,
-      lastStart,
-      isFirstStart: start !== undefined && own === undefined,
+      start: history,
       superuserRole: this.#target.superuserRole,
-      passwords: await this.#verifiers.find(connection, catalog, lastStart),
+      passwords: await this.#verifiers.find(connection, catalog, history),
       rolesWithSessions: new Set(absent.length === 0 ? [] : await this.#target.findRolesWithSessions(absent)),
     });
   }

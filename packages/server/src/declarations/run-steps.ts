@@ -1,7 +1,7 @@
 // Performs the steps of one plan.
 
 import { PostgresError } from '@understudy/core/cluster';
-import { type Action, type Problem, quoteIdentifier, type Step } from '@understudy/core/declarations';
+import { type Action, type Problem, quoteIdentifier, quoteLiteral, type Step } from '@understudy/core/declarations';
 import { AGENT_DATABASE, type Connection } from '@understudy/postgres/client';
 import pg from 'pg';
 import { forEachDatabase, type Primary } from './primary.ts';
@@ -13,7 +13,27 @@ export interface ClusterActions {
 }
 
 /** Hears of each step that was tried. `failure` is null if it has succeeded. */
-export type StepListener = (step: Step, failure: string | null) => void;
+export type StepListener = (step: Step, failure: Failure | null) => void;
+
+export interface Failure {
+  readonly why: string;
+  /** True if the step has waited for long, so that another attempt would only hold up other runs. */
+  readonly isFinal: boolean;
+}
+
+const isLockTimeout = (error: unknown): boolean => error instanceof pg.DatabaseError && error.code === '55P03';
+const LOCK_ADVICE = 'An open transaction is in the way; `understudy activity` lists those.';
+
+/** Waits for the present transactions that have created a relation, and may have done so as the role. */
+const awaitMigrationsSql = (role: string): string =>
+  `DO ${quoteLiteral(`DECLARE open text[] := ARRAY(
+    SELECT virtualtransaction FROM pg_locks l JOIN pg_stat_activity a USING (pid)
+    WHERE locktype = 'relation' AND l.database = datid AND datname = current_database() AND mode = 'AccessExclusiveLock'
+      AND relation NOT IN (SELECT oid FROM pg_class) AND pg_has_role(usesysid, ${quoteLiteral(role)}, 'MEMBER'));
+  BEGIN WHILE EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = ANY (open)) LOOP
+    IF clock_timestamp() - statement_timestamp() > current_setting('lock_timeout')::interval THEN
+      RAISE lock_not_available USING MESSAGE = 'a migration has not committed its new tables'; END IF;
+    PERFORM pg_sleep(0.05); END LOOP; END`)}`;
 
 /** These errors come from a statement's own names and values, and not from the moment (errcodes.txt). */
 const BAD_INPUT = /^(0A|0L|22|2B|42|55P02|F0)/;
@@ -24,7 +44,7 @@ const BAD_INPUT = /^(0A|0L|22|2B|42|55P02|F0)/;
  */
 const GUARD_SQL = `DO $$ BEGIN IF EXISTS (SELECT FROM pg_stat_xact_sys_tables WHERE n_tup_del > 0 AND schemaname = 'pg_catalog'
     AND relname NOT IN ('pg_shdepend', 'pg_depend', 'pg_default_acl', 'pg_init_privs', 'pg_policy', 'pg_description',
-      'pg_auth_members', 'pg_parameter_acl'))
+      'pg_parameter_acl'))
   THEN RAISE 'the role owns an object by now'; END IF; END $$`;
 
 type StepOf<Kind> = Step & { readonly action: Extract<Action, { kind: Kind }> };
@@ -37,24 +57,47 @@ export const isConnectionLoss = (error: unknown): boolean =>
 
 /**
  * Runs the steps for roles in the connection's transaction, rehearses the others where that is possible, and returns
- * the mistakes that PostgreSQL finds. Throws any other error, such as a timeout for a lock.
+ * the mistakes that PostgreSQL finds. Throws any other error, such as a timeout for a lock. `cluster` is null in a dry
+ * run.
  */
-export async function runRoleSteps(connection: Connection, steps: readonly Step[]): Promise<readonly Problem[]> {
+export async function runRoleSteps(
+  connection: Connection,
+  steps: readonly Step[],
+  cluster: ClusterActions | null,
+): Promise<readonly Problem[]> {
   const problems: Problem[] = [];
   const undo = 'ROLLBACK TO step';
-  for (const { action, path } of steps) {
+  const run = async (sql: string): Promise<pg.DatabaseError | null> => {
+    try {
+      await connection.query(`SAVEPOINT step; ${sql}; RELEASE step`);
+      return null;
+    } catch (error) {
+      if (!(error instanceof pg.DatabaseError && error.severity === 'ERROR')) throw error;
+      await connection.query(`${undo}; RELEASE step`);
+      return error;
+    }
+  };
+  for (const { action, path, text } of steps) {
     const rehearsal = action.kind === 'cluster' && action.rehearsal && `${action.rehearsal}; ${undo}`;
     const sql = action.kind === 'role' ? action.sql : rehearsal;
     if (!sql) continue;
-    try {
-      await connection.query(`SAVEPOINT step; ${sql}; RELEASE step`);
-    } catch (error) {
-      if (!(error instanceof pg.DatabaseError && BAD_INPUT.test(error.code ?? ''))) throw error;
-      problems.push({ path, message: `is refused by PostgreSQL: ${error.message}` });
-      await connection.query(`${undo}; RELEASE step`);
+    let error = await run(sql);
+    // A role can hold the lock on its own row, by changing its password in a transaction.
+    if (isLockTimeout(error) && path[2] === 'absent' && cluster !== null) {
+      await cluster.endSessions(String(path[1])).catch(() => undefined);
+      error = await run(sql);
     }
+    if (error === null) continue;
+    if (!BAD_INPUT.test(error.code ?? '')) throw new Error(`${text}: ${describeFailure(error).why}`, { cause: error });
+    problems.push({ path, message: `is refused by PostgreSQL: ${error.message}` });
   }
   return problems;
+}
+
+function describeFailure(error: Error & { readonly detail?: string | undefined; readonly action?: string }): Failure {
+  const isFinal = isLockTimeout(error);
+  const sentences = [error.message.replace(/\.?$/, '.'), error.detail, isFinal ? LOCK_ADVICE : error.action];
+  return { why: sentences.filter(Boolean).join(' '), isFinal };
 }
 
 /** Runs the other steps. One that fails holds up only those that rely on it. Throws if the primary is lost. */
@@ -74,8 +117,7 @@ export async function runOtherSteps(
       onStep(step, null);
     } catch (error) {
       if (isConnectionLoss(error) || !(error instanceof Error)) throw error;
-      const { detail, action } = error as { detail?: string; action?: string };
-      onStep(step, [error.message, detail, action].filter(Boolean).join(' '));
+      onStep(step, describeFailure(error));
       if (step.action.kind !== 'database' && step.action.kind !== 'extension') blocked.add(subjectOf(step));
     }
   };
@@ -90,7 +132,19 @@ export async function runOtherSteps(
     const own = byDatabase.get(database)!.filter(step => !blocked.has(subjectOf(step)));
     if (own.length > 0)
       await primary.connect(database, async each => {
-        for (const step of own) await attempt(step, () => each.query(step.action.sql));
+        // The later steps would each wait for the same transaction.
+        let timeout: unknown = null;
+        const run = async ({ sql, afterMigrationsOf }: StepOf<'database'>['action']): Promise<void> => {
+          if (timeout !== null) throw timeout;
+          try {
+            if (afterMigrationsOf !== undefined) await each.query(awaitMigrationsSql(afterMigrationsOf));
+            await each.query(sql);
+          } catch (error) {
+            if (isLockTimeout(error)) timeout = error;
+            throw error;
+          }
+        };
+        for (const step of own) await attempt(step, () => run(step.action));
       });
   });
   for (const step of select(steps, 'drop-role'))

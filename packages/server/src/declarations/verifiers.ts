@@ -2,7 +2,12 @@
 // verifier for the same password would keep the routers from opening connections for the role's clients.
 
 import { setImmediate } from 'node:timers/promises';
-import { type Catalog, type Items, type PasswordVerifiers, toPasswordItemId } from '@understudy/core/declarations';
+import {
+  type Catalog,
+  type PasswordVerifiers,
+  type StartHistory,
+  toPasswordItemId,
+} from '@understudy/core/declarations';
 import type { Connection } from '@understudy/postgres/client';
 import { createScramVerifier, passwordMatchesVerifier } from '@understudy/postgres/instance';
 import { parseScramVerifier } from '@understudy/wire';
@@ -26,7 +31,7 @@ export class VerifierFinder {
   async find(
     connection: Connection,
     { roles, applied }: Catalog,
-    lastStart: Items | null,
+    history: StartHistory | null,
   ): Promise<ReadonlyMap<string, PasswordVerifiers>> {
     const iterations = Number((await connection.queryRow(ITERATIONS_SQL))['iterations']);
     const found = new Map<string, PasswordVerifiers>();
@@ -47,7 +52,10 @@ export class VerifierFinder {
         ? present
         : this.#created.getOrInsertComputed(role, () => createScramVerifier(password, iterations));
       this.#matches.set(`${verifier} ${role}`, true);
-      found.set(role, { verifier, matching: [applied.get(id), lastStart?.get(id)].filter(matches) });
+      found.set(role, {
+        verifier,
+        matching: [applied.get(id), history?.items.get(id), ...(history?.superseded.get(id) ?? [])].filter(matches),
+      });
     }
     return found;
   }

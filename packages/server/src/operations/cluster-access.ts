@@ -8,6 +8,7 @@ import {
   decideStartAccess,
   findAccessRule,
   findLockOut,
+  recordAppliedAccess,
   rejectsEverywhere,
   requireFeatures,
   type SoftwareList,
@@ -16,6 +17,7 @@ import {
 } from '@understudy/core/cluster';
 import { parseAccessRules } from '@understudy/postgres/config';
 import type { AccessController, OperationResult } from '../api/facade.ts';
+import type { Start } from '../declarations/records.ts';
 import type { OperationContext } from './context.ts';
 
 interface ClusterAccessDeps {
@@ -48,12 +50,16 @@ export class ClusterAccessController implements AccessController {
    * Applies the `accessRules` of a starting service if they are new. Resolves to true if the cluster keeps other rules,
    * and throws if it should have these but does not.
    */
-  async applyConfigured(configured: string | false | null, timeoutMs: number): Promise<boolean> {
+  async applyConfigured(
+    { source, onlyRecords }: Start,
+    configured: string | false | null,
+    timeoutMs: number,
+  ): Promise<boolean> {
     const context = this.#context;
     const decide = ({ declaredAccess }: ClusterState) =>
-      decideStartAccess(declaredAccess, typeof configured === 'string' ? toDigest(configured) : configured);
+      decideStartAccess(declaredAccess, source, typeof configured === 'string' ? toDigest(configured) : configured);
     const findChange = (): AccessChange | null => decideConfiguredAccess(context.state.access, configured);
-    const change = decide(context.state).applies ? findChange() : null;
+    const change = decide(context.state).applies && !onlyRecords ? findChange() : null;
     if (change !== null)
       await this.#store(change, false, timeoutMs).catch((error: unknown) => {
         if (findChange() !== null) throw error;
@@ -67,11 +73,7 @@ export class ClusterAccessController implements AccessController {
   async applyDeclared(text: string, isDryRun: boolean, timeoutMs: number): Promise<boolean> {
     const differs = text !== (this.read() ?? '');
     if (differs) await this.replace(text || null, isDryRun, timeoutMs);
-    const applied = toDigest(text);
-    if (!isDryRun)
-      await this.#record(({ declaredAccess: record }) =>
-        record?.applied === applied ? record : { ...record, applied },
-      );
+    if (!isDryRun) await this.#record(({ declaredAccess }) => recordAppliedAccess(declaredAccess, toDigest(text)));
     return differs;
   }
 

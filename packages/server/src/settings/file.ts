@@ -54,7 +54,9 @@ export function parseConfigText(path: string, text: string): ConfigFile {
   if (text.includes('\0')) refuse('it is not UTF-8 text; save it as UTF-8');
   const lineCounter = new LineCounter();
   const document = parseDocument(text, { lineCounter, stringKeys: true, merge: true });
-  const errors = document.errors.slice(0, MAX_SYNTAX_ERRORS).map(({ message }) => message.replace(/:?\n.*/s, ''));
+  const errors = document.errors
+    .slice(0, MAX_SYNTAX_ERRORS)
+    .map(({ message }) => message.replace(/:?\n.*/s, '').replace(/; please use \S+/, ''));
   if (errors.length > 0) refuse(errors.join('; '));
   for (const key of VERBATIM_KEYS) keepTypedText(document.get(key, true));
   let all: unknown;

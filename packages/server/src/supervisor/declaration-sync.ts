@@ -17,6 +17,9 @@ const MAX_RETRY_MS = 600_000;
 const TIMEOUT_MS = 1_800_000;
 const MAX_SENTENCES = 20;
 
+/** The name under which `understudy up` remembers its file. */
+export const SOURCE_OF_UP = '(up)';
+
 export interface DeclarationSyncDeps {
   /** The member whose file it is, or null for `understudy up`. */
   readonly member: string | null;
@@ -24,6 +27,8 @@ export interface DeclarationSyncDeps {
   /** Resolves to the present declarations. */
   readonly read: () => Promise<DeclaredFile>;
   readonly application?: ApplicationSettings | null | undefined;
+  /** See `StartHistory.onlyRecords`. */
+  readonly onlyRecords?: boolean;
   readonly onEvent: (event: UnsavedEvent) => void;
   /** Called after each attempt, and whenever none can be made. */
   readonly onSettled?: () => void;
@@ -74,7 +79,7 @@ export async function runDeclarationSync(deps: DeclarationSyncDeps, signal: Abor
 }
 
 async function applyChanges(
-  { member, operator, application, onEvent }: DeclarationSyncDeps,
+  { member, operator, application, onlyRecords, onEvent }: DeclarationSyncDeps,
   declared: DeclaredFile,
   signal: AbortSignal,
 ): Promise<void> {
@@ -88,7 +93,7 @@ async function applyChanges(
     application && applicationVerifier
       ? new Map([[toPasswordItemId(application.user), applicationVerifier]])
       : undefined;
-  const start = { source: member ?? 'understudy up', initialItems };
+  const start = { source: member ?? SOURCE_OF_UP, initialItems, onlyRecords };
   const { notes, remaining } = await operator.declarations.reconcile(declared, { start }, TIMEOUT_MS, signal);
   const join = (all: readonly string[], separator: string): string =>
     [...all.slice(0, MAX_SENTENCES), ...(all.length > MAX_SENTENCES ? ['…'] : [])].join(separator);

@@ -243,7 +243,7 @@ export async function superviseMember(
   else stopSignal.addEventListener('abort', () => void supervisor.stop(), { signal: ended.signal });
   // A member that cannot store its rules must fail, or the operator would take the rules to be in force.
   const rulesError = await supervisor.operator.access
-    .applyConfigured(settings.accessRules, ACCESS_RULES_TIMEOUT_MS)
+    .applyConfigured({ source: name }, settings.accessRules, ACCESS_RULES_TIMEOUT_MS)
     .then(
       differs => (differs ? onEvent(createRulesDifferEvent(name, config.configPath)) : undefined),
       (error: Error) => error,

@@ -13,7 +13,7 @@ import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import { withoutUnsupportedSettings } from '../provision/upgrade/settings.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
-import { createRulesDifferEvent, runDeclarationSync } from './declaration-sync.ts';
+import { createRulesDifferEvent, runDeclarationSync, SOURCE_OF_UP } from './declaration-sync.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares } from './processes/spawn-program.ts';
 import { Supervisor } from './supervisor.ts';
@@ -47,7 +47,9 @@ export async function startSupervisor(
   const sourcePassword = await readStandbySourcePassword(loadedSettings.settings);
   const declared =
     loadedSettings.file && (await loadDeclaredFile(loadedSettings.file, { cwd: process.cwd(), env: process.env }));
-  if (declared?.problems.length && !(await isAccessible(clusterPaths(directory).state)))
+  // Data from elsewhere has its roles, so a missing password must not hold up a recovery.
+  const isEmpty = options.origin === null && loadedSettings.settings.standby.of === null;
+  if (declared?.problems.length && isEmpty && !(await isAccessible(clusterPaths(directory).state)))
     throw toDeclarationsError(declared.file, declared.problems);
   const hasObjects = declared !== null && declared.roles.size + declared.databases.size > 0;
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, {
@@ -115,13 +117,16 @@ export async function startSupervisor(
     events.append(event);
     options.progress({ kind: 'step', step: 'ready', state: 'warning', message: event.message });
   };
-  // The rules are stored before the router admits anybody.
-  if (declared !== null && declared.accessRules !== null)
-    await supervisor.operator.access.applyConfigured(declared.accessRules, ACCESS_RULES_TIMEOUT_MS).then(
-      differs => differs && onEvent(createRulesDifferEvent(null, declared.file.path)),
-      ({ message }: Error) =>
-        onEvent(createUnsavedEvent('action-failed', null, `The access rules are not applied. ${message}`)),
-    );
+  const onlyRecords = options.origin?.kind === 'archive' && options.origin.purpose?.kind === 'fork';
+  // The rules are stored before the router admits anybody. After a mistake they might admit only roles that are missing.
+  if (declared !== null && declared.accessRules !== null && (isNewCluster || declared.problems.length === 0))
+    await supervisor.operator.access
+      .applyConfigured({ source: SOURCE_OF_UP, onlyRecords }, declared.accessRules, ACCESS_RULES_TIMEOUT_MS)
+      .then(
+        differs => differs && onEvent(createRulesDifferEvent(null, declared.file.path)),
+        ({ message }: Error) =>
+          onEvent(createUnsavedEvent('action-failed', null, `The access rules are not applied. ${message}`)),
+      );
   await supervisor.start().finally(discardSpares);
   const { promise: whenDeclared, resolve: onSettled } = Promise.withResolvers<void>();
   const ended = new AbortController();
@@ -130,7 +135,7 @@ export async function startSupervisor(
   if (hasObjects || declared?.problems.length) {
     const read = () => loadDeclaredFile(declared.file, { cwd: process.cwd(), env: process.env });
     void runDeclarationSync(
-      { member: null, operator: supervisor.operator, read, onEvent, onSettled },
+      { member: null, operator: supervisor.operator, read, onlyRecords, onEvent, onSettled },
       ended.signal,
     ).finally(onSettled);
   } else onSettled();
