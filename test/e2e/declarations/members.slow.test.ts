@@ -96,8 +96,9 @@ describe.runIf(has('etcd'))('on several machines', () => {
     await member.stop();
     const key = btoa('/understudy/shop/state');
     const { kvs } = (await etcd.request(0, 'kv/range', { key })) as { kvs: [{ value: string }] };
-    const state = { ...JSON.parse(atob(kvs[0].value)), applicationVerifier: createScramVerifier('first') };
-    await etcd.request(0, 'kv/put', { key, value: btoa(JSON.stringify(state)) });
+    const stored = JSON.parse(atob(kvs[0].value));
+    stored.content.state.applicationVerifier = createScramVerifier('first');
+    await etcd.request(0, 'kv/put', { key, value: btoa(JSON.stringify(stored)) });
 
     member.start();
     await waitForRecord(member, 'n1', 'app');
