@@ -21,12 +21,22 @@ application:
   # Extensions for that database, such as [vector, pg_trgm]. Those added later are created too, and none is dropped.
   extensions: []
 
+# More roles and databases, with the keys of docs/reference/declarations.md. A change replaces no pod. A role that logs
+# in gets a Secret such as RELEASE-role-orders-app with its URL, unless `passwordSecret` names one of yours.
+# Quote numbers and booleans in `settings`.
+roles: {}
+#  orders_owner: {}
+#  orders_app: { connectionLimit: 40, settings: { statement_timeout: 5s, jit: "off" } }
+databases: {}
+#  orders: { owner: orders_owner, writers: [orders_app] }
+
 # Understudy's settings, for members and proxies. See docs/reference/configuration.md.
 settings: {}
 #  postgres: { max_connections: 300 }
 #  backups: { to: s3://bucket/prefix }
 
 # Access rules in the format of pg_hba.conf. "" means no rules. With null, those of `understudy config access` apply.
+# That command's later changes also stay until this value changes.
 accessRules: null
 
 # A Secret whose entry `key` has keys from `age-keygen`. Backups are encrypted with them, and `restore` reads with them.

@@ -14,6 +14,7 @@ import {
 } from '../certificates/authority.ts';
 import { extractProxySecrets, generatePassword } from '../cluster-dir/secrets.ts';
 import { callKubernetes } from './api.ts';
+import { ensureRoleSecrets, type Login, type RolesRequest, type SecretData, toLoginData } from './role-secrets.ts';
 
 const RENEW_BEFORE_MS = 180 * 86_400_000;
 
@@ -27,17 +28,17 @@ export interface SecretsRequest {
   readonly serverSecret: string;
   /** The names of the chart's etcd nodes. Absent if the user has an etcd. */
   readonly etcdHosts?: readonly string[];
-  readonly application: Readonly<Record<'username' | 'database' | 'host' | 'port', string>>;
+  readonly application: Login;
+  readonly roles?: RolesRequest | undefined;
 }
 
-type SecretData = Readonly<Record<string, string>>;
 type SecretsByName = Readonly<Record<string, SecretData | undefined>>;
 
 /**
  * Creates what is missing, and never replaces a password or the authority. Throws `bad-config` or `kubernetes-failed`.
  */
 export async function ensureSecrets(request: SecretsRequest, log: (message: string) => void): Promise<void> {
-  const { release, certificates, serverSecret, etcdHosts, application } = request;
+  const { release, certificates, serverSecret, etcdHosts, application, roles } = request;
   const existing: Record<string, SecretData | undefined> = {};
   for (const name of [
     `${release}-ca`,
@@ -75,11 +76,20 @@ export async function ensureSecrets(request: SecretsRequest, log: (message: stri
     );
   const server = await readSecret(serverSecret);
   if (server === null) throw new UnderstudyError('kubernetes-failed', { why: `there is no Secret ${serverSecret}` });
-  await updateSecret(`${release}-app`, log, async ({ password = generatePassword() }) => {
-    const { username, host, port, database } = application;
-    const url = `postgresql://${username}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
-    return { ...application, password, url, 'ca.crt': server.data['ca.crt'] ?? '' };
-  });
+  const ca = server.data['ca.crt'] ?? '';
+  // The members' pods wait for the application's Secret, so a new cluster finds those of its roles when it starts.
+  const conflict =
+    roles &&
+    (await ensureRoleSecrets(roles, application, ca, {
+      read: async name => (await readSecret(name))?.data,
+      update: (name, update) => updateSecret(name, log, update),
+      async delete(name) {
+        await callKubernetes('DELETE', `secrets/${name}`);
+        log(`The Secret ${name} was deleted.`);
+      },
+    }));
+  await updateSecret(`${release}-app`, log, async current => toLoginData(application, ca, current));
+  refuse(conflict ?? null);
 }
 
 /** Returns why a missing authority must not be created, or null. Running pods and clients would not trust it. */

@@ -10,6 +10,7 @@ import {
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import { parseDeclarations } from '@understudy/core/declarations';
 import { findOperationRequiringDrain } from '@understudy/core/routing';
 import { sleep } from '@understudy/os';
 import { deriveAgentLogin } from '@understudy/postgres/client';
@@ -18,6 +19,7 @@ import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { type DeclaredFile, loadDeclaredFile } from '../declarations/file.ts';
+import { PasswordCache } from '../kubernetes/password-cache.ts';
 import { ScaleDown } from '../kubernetes/scale-down.ts';
 import { readPasswordSecret } from '../kubernetes/secrets.ts';
 import { flushLogs } from '../log/background-writer.ts';
@@ -219,12 +221,19 @@ export async function superviseMember(
   partsMonitor.start(ended.signal, warn);
   void scaleDown?.run(ended.signal);
   void runSecretRotation({ memberId: name, store, secrets, routers, onEvent }, ended.signal);
+  const passwordCache = config.statefulSets && new PasswordCache(readPasswordSecret, warn);
   const readDeclared = async (): Promise<DeclaredFile> => {
     const { file, application } = await resources.readConfig();
+    if (passwordCache) {
+      const { roles } = parseDeclarations(file.declared).declarations;
+      const names = [...roles.values()].flatMap(({ absent, passwordSecret }) => (absent ? [] : (passwordSecret ?? [])));
+      // The sync skips this check without an event.
+      if (!(await passwordCache.refresh(names, performance.now()))) throw new Error('a Secret is not there yet');
+    }
     const sources = {
       cwd: process.cwd(),
       env: process.env,
-      ...(config.statefulSets && { readSecret: readPasswordSecret }),
+      ...(passwordCache && { readSecret: async (secret: string) => passwordCache.get(secret) }),
     };
     return withApplication(await loadDeclaredFile(file, sources), application);
   };

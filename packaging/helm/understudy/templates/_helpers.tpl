@@ -174,7 +174,7 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects: [{ kind: ServiceAccount, name: {{ .existingAccount | default $name }}, namespace: {{ quote .root.Release.Namespace }} }]
 {{- end -}}
 
-{{- /* The pod template of a Job. Takes (list ROOT TASK). */ -}}
+{{- /* The pod template of a Job. Takes (list ROOT CONFIGMAP TASK). The ConfigMap, unless it is "", is in /etc/task. */ -}}
 {{- define "understudy.task" -}}
 {{- $ := first . -}}
 template:
@@ -189,6 +189,10 @@ template:
         {{- include "understudy.container" (list $ dict) | nindent 8 }}
         resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 256Mi } }
         args: [machine, chart-task, --task, {{ last . | toJson | squote }}]
+    {{- with index . 1 }}
+        volumeMounts: [{ name: task, mountPath: /etc/task }]
+    volumes: [{ name: task, configMap: { name: {{ . }} } }]
+    {{- end }}
 {{- end -}}
 
 {{- /* Scales one kind of pod by its CPU use. Takes (list ROOT COMPONENT KIND VALUES), with the values of `autoscaling`. */ -}}

@@ -23,8 +23,14 @@
 {{- $keySecret := (.Values.backupKey).secret }}
 {{- $sets := dict "m" (print .Release.Name "-member") "r" (print .Release.Name "-replica") }}
 {{- $rule := dict "apiGroups" (list "apps") "resources" (list "statefulsets/scale") "resourceNames" (list $sets.m $sets.r) "verbs" (list "get") }}
+{{- $rules := list $rule }}
+{{- $declared := include "understudy.declarations" . | mustFromJson }}
+{{- /* A rule without names would cover every Secret. */}}
+{{- with $declared.readable }}
+{{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" . "verbs" (list "get")) }}
+{{- end }}
 {{- $account := $values.serviceAccount }}
-{{ include "understudy.account" (dict "root" . "name" "member" "rules" (list $rule) "annotations" $account.annotations "existingAccount" $account.name) }}
+{{ include "understudy.account" (dict "root" . "name" "member" "rules" $rules "annotations" $account.annotations "existingAccount" $account.name) }}
 ---
 apiVersion: v1
 kind: Service
@@ -64,6 +70,14 @@ data:
     application: {{ merge (dict "passwordFile" "application-password") $.Values.application | toJson }}
     {{- if $.Values.restore.from }}
     restore: {{ merge (dict "by" "m0") $.Values.restore | toJson }}
+    {{- end }}
+    {{- range $group, $entries := pick $declared "roles" "databases" }}
+    {{- if $entries }}
+    {{ $group }}:
+      {{- range $name, $entry := $entries }}
+      {{ toJson $name }}: {{ toJson $entry }}
+      {{- end }}
+    {{- end }}
     {{- end }}
     {{- end }}
 ---

@@ -22,13 +22,31 @@
 {{- $login := dict "username" .Values.application.user "database" .Values.application.database "host" $host "port" "5432" }}
 {{- $task := dict "kind" "secrets" "release" $name "certificates" $certificates "serverSecret" $server "application" $login }}
 {{- with $hosts.etcd }}{{ $_ := set $task "etcdHosts" . }}{{ end }}
-{{- $template := include "understudy.task" (list . $task) }}
-{{- $own := concat (list (print $name "-ca") (print $name "-passwords") (print $name "-app") (print $name "-etcd")) (keys $certificates | sortAlpha) }}
+{{- $roles := (include "understudy.declarations" . | mustFromJson).task }}
+{{- /* The name changes with the content, so a change starts a new Job, which cannot get an outdated file. */}}
+{{- $rolesSuffix := print "roles-" (toJson $roles | sha256sum | trunc 8) }}
+{{- $files := "" }}
+{{- if or $roles.logins $roles.absent }}
+{{- $files = printf "%s-%s" $name $rolesSuffix }}
+{{- $_ := set $task "rolesFile" "/etc/task/roles.json" }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "understudy.metadata" (list . $rolesSuffix) | nindent 2 }}
+data:
+  roles.json: |
+    {{ toJson $roles }}
+---
+{{- end }}
+{{- $template := include "understudy.task" (list . $files $task) }}
+{{- $own := concat (list (print $name "-ca") (print $name "-passwords") (print $name "-app") (print $name "-etcd")) (keys $certificates | sortAlpha) (values $roles.logins | sortAlpha) }}
 {{- $secrets := dict "apiGroups" (list "") "resources" (list "secrets") }}
 {{- $rules := list
   (merge (dict "verbs" (list "create")) $secrets)
   (merge (dict "verbs" (list "get" "patch") "resourceNames" $own) $secrets)
   (merge (dict "verbs" (list "get") "resourceNames" (list $server)) $secrets) }}
+{{- with values $roles.absent | sortAlpha }}
+{{- $rules = append $rules (merge (dict "verbs" (list "get" "delete") "resourceNames" .) $secrets) }}
+{{- end }}
 {{ include "understudy.account" (dict "root" . "name" "secrets" "rules" $rules) }}
 ---
 apiVersion: batch/v1

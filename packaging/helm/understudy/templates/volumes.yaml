@@ -16,5 +16,5 @@ metadata:
   annotations: {{- merge (dict "helm.sh/hook-weight" "1") $hook | toYaml | nindent 4 }}
 spec:
   backoffLimit: 1
-  {{- include "understudy.task" (list . (dict "kind" "volumes" "statefulSets" $sets "size" .Values.member.storage.size)) | nindent 2 }}
+  {{- include "understudy.task" (list . "" (dict "kind" "volumes" "statefulSets" $sets "size" .Values.member.storage.size)) | nindent 2 }}
 {{- end }}

@@ -19,7 +19,7 @@ interface EmptyEtcdNode {
 }
 
 type Task =
-  | ({ readonly kind: 'secrets' } & SecretsRequest)
+  | ({ readonly kind: 'secrets'; readonly rolesFile?: string } & Omit<SecretsRequest, 'roles'>)
   | { readonly kind: 'volumes'; readonly statefulSets: readonly string[]; readonly size: string }
   | ({ readonly kind: 'etcd' } & EmptyEtcdNode);
 
@@ -30,9 +30,12 @@ export async function run(
   const task = JSON.parse(options.task) as Task;
   const print = (line: string): void => terminal.out(`${line}\n`);
   switch (task.kind) {
-    case 'secrets':
-      await ensureSecrets(task, print);
+    case 'secrets': {
+      // The roles come in a file, because an argument has at most 128 kB.
+      const roles = task.rolesFile === undefined ? undefined : JSON.parse(await readReferencedFile(task.rolesFile));
+      await ensureSecrets({ ...task, roles }, print);
       break;
+    }
     case 'volumes':
       for (const name of task.statefulSets) await resizeVolumes(name, task.size, print);
       break;
