@@ -8,6 +8,7 @@ import {
   get,
   podOf,
   query,
+  readLogin,
   readSecret,
   sh,
   status,
@@ -82,17 +83,21 @@ export async function applyTemplate(): Promise<void> {
     --set 'etcd.endpoints={https://db-etcd-0:2379}',etcd.clientSecret=db-proxy-tls,networkPolicy.enabled=true \
     --set etcd.logins.member.user=root,etcd.logins.member.secret=db-etcd,etcd.logins.member.key=etcd-root.password \
     --set etcd.logins.proxy.user=root,etcd.logins.proxy.secret=db-etcd,etcd.logins.proxy.key=etcd-root.password \
+    --set-json 'roles={"shop":{}},databases={"shop":{"owner":"shop"}}' \
     --set tls.secrets.member=db-member-tls,tls.secrets.proxy=db-proxy-tls,tls.secrets.server=db-server-tls`;
   await assert.rejects(sh(`${render} --set settings.port=6432`), /the chart determines it/);
   await assert.rejects(sh(render.replace('own', 'o'.repeat(33))), /at most 32/);
   assert.equal(await sh(render), await sh(render));
   await sh(`${render} | kubectl apply -f -; kubectl rollout status deployment own-proxy`);
-  const before = await readSecret('own-app');
+  const readLogins = (): Promise<unknown> => Promise.all(['own-app', 'own-role-shop'].map(readSecret));
+  const before = await readLogins();
   await sh(`kubectl delete jobs -l app.kubernetes.io/instance=own; ${render} | kubectl apply -f -
     kubectl wait jobs -l app.kubernetes.io/instance=own --for condition=Complete --timeout 300s`);
-  assert.deepEqual(await readSecret('own-app'), before);
+  assert.deepEqual(await readLogins(), before);
   const ssl = { ca: (await readSecret('db-ca'))['tls.crt'], checkServerIdentity: () => undefined };
   await untilPasses(async () => query({ ...(await applicationLogin('own')), ssl }, 'create table ledger ()'));
+  await untilPasses(async () => query({ ...(await readLogin('own-role-shop')), ssl }, 'create table orders ()'));
+  assert.doesNotMatch(await understudy('events --json', 'own-member-0'), /not applied yet/);
   await sh(`${render} | kubectl delete -f -`);
 }
 

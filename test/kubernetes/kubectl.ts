@@ -62,9 +62,11 @@ export async function readSecret(name: string): Promise<Record<string, string>> 
   return Object.fromEntries(Object.entries(data).map(([key, text]) => [key, Buffer.from(text, 'base64').toString()]));
 }
 
-/** The options of an application that has only the release's Secret. `pg` verifies the host name. */
-export async function applicationLogin(release = 'db'): Promise<pg.ClientConfig> {
-  const { url, 'ca.crt': ca } = await readSecret(`${release}-app`);
+export const applicationLogin = (release = 'db'): Promise<pg.ClientConfig> => readLogin(`${release}-app`);
+
+/** The options of an application that has only this Secret. `pg` verifies the host name. */
+export async function readLogin(secret: string): Promise<pg.ClientConfig> {
+  const { url, 'ca.crt': ca } = await readSecret(secret);
   return { connectionString: url, ssl: { ca }, connectionTimeoutMillis: 20_000, query_timeout: 35_000 };
 }
 

@@ -2,6 +2,7 @@
 
 import { fileURLToPath } from 'node:url';
 import { CHANGE_STEPS } from './change-steps.ts';
+import { DECLARATION_STEPS } from './declaration-steps.ts';
 import { FAILURE_STEPS } from './failure-steps.ts';
 import { applyTemplate, install, reinstall, restore, runImageAlone } from './install-steps.ts';
 import { sh } from './kubectl.ts';
@@ -10,6 +11,7 @@ const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 
 export const STEPS: Readonly<Record<string, () => Promise<void>>> = {
   install,
+  ...DECLARATION_STEPS,
   ...CHANGE_STEPS,
   ...FAILURE_STEPS,
   reinstall,
