@@ -111,8 +111,8 @@ export function recordAppliedAccess(record: DeclaredAccess | undefined, digest: 
 }
 
 /**
- * Decides whether a start applies its `accessRules`, and returns the next record. It does not apply rules that it had at
- * its last start, or that the cluster has had since, because the present ones are then someone's later work.
+ * Decides whether a start applies its `accessRules`, and returns the next record. It does not apply rules that it had
+ * at its last start, or that the cluster has had since, because the present ones are then someone's later work.
  * `configured` is the digest of a text, or as for {@link decideConfiguredAccess}.
  */
 export function decideStartAccess(

@@ -1,8 +1,8 @@
 // Collects a plan item by item, and decides which differences may be acted on.
 //
 // An item is the smallest thing that a file declares, such as one membership. `understudy apply` acts on every
-// difference. A start acts only on a value that its own file did not have at the last start, and that the cluster has not
-// had since. Any other difference is someone's later work, such as an emergency lock-out or a newer file.
+// difference. A start acts only on a value that its own file did not have at the last start, and that the cluster has
+// not had since. Any other difference is someone's later work, such as an emergency lock-out or a newer file.
 
 import { showName } from './sql-text.ts';
 import type { Action, FilePath, Plan, PlanInputs, Problem, Step } from './types.ts';

@@ -45,7 +45,11 @@ export async function ensureRoleSecrets(
   for (const [username, name] of Object.entries(request.logins))
     await store.update(name, async current => {
       if ((current['username'] ?? username) === username)
-        return toLoginData({ username, database: chooseDatabase(username), host, port }, ca, current);
+        return toLoginData(
+          { username, database: chooseDatabase(username, current['database']), host, port },
+          ca,
+          current,
+        );
       conflicts.push(`the Secret ${name} is that of the role ${current['username']}. Delete it, or rename ${username}`);
       return {};
     });
@@ -65,20 +69,19 @@ export function toLoginData(login: Login, ca: string, { password = generatePassw
 /**
  * Returns a function that gives the database for a role's URL: one that the role owns, or else writes, or else reads.
  * Among several it is the first by name, because Helm loses the order of the values. The role's groups count only if
- * the role has no database itself, the nearest group first.
+ * the role has no database itself, the nearest group first. The Secret's present database stays while it is any of
+ * those, because the application would otherwise write to another one after its next restart.
  */
-function createDatabaseChooser({ memberOf, databases }: RolesRequest): (role: string) => string {
-  const direct = new Map<string, string>();
+function createDatabaseChooser({ memberOf, databases }: RolesRequest): (role: string, present?: string) => string {
+  const direct = new Map<string, string[]>();
   for (const key of ['owner', 'writers', 'readers'] as const)
     for (const name of Object.keys(databases).sort())
-      for (const role of [databases[name]![key] ?? []].flat()) direct.getOrInsert(role, name);
+      for (const role of [databases[name]![key] ?? []].flat()) direct.getOrInsert(role, []).push(name);
   const groups = new Map(Object.entries(memberOf));
-  return role => {
+  return (role, present) => {
     const reached = new Set([role]);
-    for (const each of reached) {
-      if (direct.has(each)) return direct.get(each)!;
-      for (const group of groups.get(each) ?? []) reached.add(group);
-    }
-    return FALLBACK_DATABASE;
+    for (const each of reached) for (const group of groups.get(each) ?? []) reached.add(group);
+    const usable = [...reached].flatMap(each => direct.get(each) ?? []);
+    return usable.find(name => name === present) ?? usable[0] ?? FALLBACK_DATABASE;
   };
 }

@@ -118,7 +118,7 @@ export async function startSupervisor(
     options.progress({ kind: 'step', step: 'ready', state: 'warning', message: event.message });
   };
   const onlyRecords = options.origin?.kind === 'archive' && options.origin.purpose?.kind === 'fork';
-  // The rules are stored before the router admits anybody. After a mistake they might admit only roles that are missing.
+  // The rules are stored before the router admits anybody. After a mistake they might admit only missing roles.
   if (declared !== null && declared.accessRules !== null && (isNewCluster || declared.problems.length === 0))
     await supervisor.operator.access
       .applyConfigured({ source: SOURCE_OF_UP, onlyRecords }, declared.accessRules, ACCESS_RULES_TIMEOUT_MS)

@@ -46,6 +46,17 @@ test.each([
   expect(secrets['s']!['database']).toBe(database);
 });
 
+test('a URL keeps its database for as long as the role may use that', async () => {
+  const secrets: Record<string, SecretData> = {};
+  const findDatabase = async (databases: RolesRequest['databases']) => {
+    await runJob(secrets, { logins: { app: 's' }, databases });
+    return secrets['s']!['database'];
+  };
+  expect(await findDatabase({ orders: { writers: ['app'] } })).toBe('orders');
+  expect(await findDatabase({ orders: { writers: ['app'] }, billing: { owner: 'app' } })).toBe('orders');
+  expect(await findDatabase({ orders: {}, billing: { owner: 'app' } })).toBe('billing');
+});
+
 test('only a role that has been absent gets a new password', async () => {
   const secrets: Record<string, SecretData> = {};
   await runJob(secrets, { logins: { ana: 'a', bo: 'b' } });
