@@ -71,7 +71,7 @@ try {
       return result;
     },
     pg_dumpall: () =>
-      run(join(DEBIAN_BIN, 'pg_dumpall'), ['--schema-only', '--file', '/dev/null', '--dbname', url.href], {
+      run(join(DEBIAN_BIN, 'pg_dumpall'), ['--schema-only', '--no-sync', '--file', '/dev/null', '--dbname', url.href], {
         env: { PGPASSWORD: decodeURIComponent(url.password) },
         timeoutMs: TIMEOUT_MS,
       }),
