@@ -27,6 +27,7 @@ const THROUGH_API = [
   'config unset work_mem',
   'config access set other-rules',
   'config access reset',
+  'apply declared.yaml',
   'extension add pg_stat_statements',
   'cluster pause',
   'cluster restart --all',
@@ -40,6 +41,7 @@ const DRY_RUNS = {
   oneMachine: [
     ...THROUGH_API,
     'replica add',
+    'backup delete "$(basename archive/base/*-manual)"',
     'replica rebuild n2',
     'down',
     'destroy',
@@ -83,6 +85,7 @@ async function changeConfiguration(shell: Shell, archive: string): Promise<void>
   await output(
     shell,
     `echo 'host all,replication all all scram-sha-256' > rules; echo 'host all postgres all scram-sha-256' > other-rules
+    echo '{ roles: { app: , gone: { absent: true } }, databases: { shop: { owner: app } }, accessRules: "" }' > declared.yaml
     understudy config access set rules; understudy config set work_mem 7MB`,
   );
   const findRecord = `grep -q '"7MB"' ${archive}/configuration/*.json`;
@@ -138,6 +141,7 @@ describe.runIf(hasSystemWith('postgresql-15', 'micromamba'))('on one machine, a 
     env.PRIMARY = (await main.command('url', '--role', 'primary')).stdout.trim();
     env.SOURCE = `host=127.0.0.1 port=${new URL(env.PRIMARY).port}`;
     await main.waitForStatus('a backup', ({ archive }) => archive?.oldestAtMs != null);
+    expectSuccess(await main.command('backup', 'create'));
     const sql = ['CREATE TABLE kept (id serial PRIMARY KEY)', 'CREATE TABLE gone ()', 'DROP TABLE gone'];
     await output(shellOf(main), `psql "$PRIMARY" ${sql.map(text => `-c '${text}'`).join(' ')}`);
     await changeConfiguration(shellOf(main), 'archive');

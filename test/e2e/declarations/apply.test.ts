@@ -2,6 +2,7 @@ import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess, run } from '../../support/program.ts';
 import { until } from '../../support/wait.ts';
 import { Applier, PASSWORD, quote } from './harness.ts';
 
@@ -260,6 +261,12 @@ role: {}
     expect([code, stderr]).toEqual([2, expect.stringContaining(message)]);
     expect(stderr).not.toContain('do-not-show');
   });
+});
+
+test('the file may come from standard input, with paths that start at the working directory', async () => {
+  const options = { cwd: cluster.parent, input: 'roles: { piped: { passwordFile: password } }' };
+  expectSuccess(await run(process.execPath, [cluster.bin, 'apply', '-', '--data', cluster.data], options));
+  expect(await applier.attempt({ user: 'piped' })).toBe('ok');
 });
 
 test('access rules are replaced only if they differ', async () => {

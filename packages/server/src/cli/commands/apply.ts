@@ -1,8 +1,9 @@
 // `understudy apply`: makes the cluster's roles, databases, privileges and access rules match a file.
 
+import { text } from 'node:stream/consumers';
 import { EXIT_CODES, type ExitCode, pluralize, UnderstudyError } from '@understudy/core/cluster';
 import { readPasswords } from '../../declarations/file.ts';
-import { readConfigFile } from '../../settings/file.ts';
+import { parseConfigText, readConfigFile } from '../../settings/file.ts';
 import { connectToApi } from '../client/target.ts';
 import { reportWhileWaiting } from '../client/wait-report.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -17,7 +18,10 @@ export interface ApplyOptions extends CommonCliOptions {
 export async function run(context: CommandContext, options: ApplyOptions): Promise<ExitCode> {
   const { dryRun = false, json } = options;
   const { terminal } = context;
-  const file = (await readConfigFile(context.cwd, options.file === '-' ? '/dev/stdin' : options.file))!;
+  const file =
+    options.file === '-'
+      ? parseConfigText('/dev/stdin', await text(process.stdin))
+      : (await readConfigFile(context.cwd, options.file))!;
   const passwords = await readPasswords(file, context);
   const client = await connectToApi(context, options, 'apply');
   const outcome = client.apply({ text: file.text, name: options.file, passwords, dryRun }, TIMEOUT_MS);

@@ -205,9 +205,10 @@ describe('a cluster directory', () => {
     const directory = mkdtempSync(join(root, 'backup-'));
     const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1 << 20 } as const;
     const archive = await Archive.openOrCreate(await openArchiveStorage(directory, null), owner, true);
+    const id = '19700101T000000.000Z';
     const record = {
       schema: 1,
-      id: 'b',
+      id,
       sequence: 1,
       from: 'n1',
       bytes: 1,
@@ -218,9 +219,9 @@ describe('a cluster directory', () => {
       startLsn: '0/28',
       endLsn: '0/40',
       endedAtMs: 1,
-      pieces: ['base/b/lost.gz'],
+      pieces: [`base/${id}/lost.gz`],
     };
-    await archive.storage.create('base/b/backup.json', Buffer.from(JSON.stringify(record)));
+    await archive.storage.create(`base/${id}/backup.json`, Buffer.from(JSON.stringify(record)));
     await archive.putWal({ timeline: 1, startLsn: 0n, endLsn: 64n }, Buffer.alloc(64));
     await archive.writePosition({ timeline: 1, lsn: 64n, history: [], atMs: 1, sinceLsn: 0n });
     const restoring = prepareNewOrExistingCluster(await settings(), paths.root, {
