@@ -124,8 +124,18 @@ describe("a service's configuration file", () => {
       join(directory, 'b.yaml'),
       text.replaceAll(/^# (?=[ ]*[a-zA-Z]+:( |$))/gm, '').replaceAll(/^ {2}(user|passwordFile):.*$/gm, ''),
     );
-    const { configPath: _a, sources: _c, file: _e, ...asGenerated } = await loadServiceSettings(directory, 'a.yaml', {});
-    const { configPath: _b, sources: _d, file: _f, ...uncommented } = await loadServiceSettings(directory, 'b.yaml', {});
+    const {
+      configPath: _a,
+      sources: _c,
+      file: _e,
+      ...asGenerated
+    } = await loadServiceSettings(directory, 'a.yaml', {});
+    const {
+      configPath: _b,
+      sources: _d,
+      file: _f,
+      ...uncommented
+    } = await loadServiceSettings(directory, 'b.yaml', {});
     expect(uncommented).toEqual(asGenerated);
   });
 });
