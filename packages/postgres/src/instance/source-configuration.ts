@@ -1,11 +1,6 @@
 // Reads the access rules and the settings that change answers from a server of a standby cluster's source.
 
-import {
-  type PostgresSettings,
-  type SourceConfiguration,
-  UnderstudyError,
-  validateClusterSetting,
-} from '@understudy/core/cluster';
+import { type PostgresSettings, type SourceConfiguration, validateClusterSetting } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import {
   affectsResults,
@@ -15,10 +10,7 @@ import {
   readCurrentSettings,
   readVisibleResultSettings,
 } from '../config/current-settings.ts';
-import { withoutManagedBlock } from '../config/managed-block.ts';
-import { digestOtherLines, findOriginalRules, withoutAccessBlock } from '../config/member-hba.ts';
-import { parseAccessRules } from '../config/parse-access-rules.ts';
-import { renderHba } from '../config/settings-files.ts';
+import { extractAccessRules } from '../config/extract-access-rules.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { validateSettings } from '../config/validate.ts';
 import { preferSuperuser } from './standby-source.ts';
@@ -63,31 +55,4 @@ async function selectUsableSettings(
   for (const [name, value] of builtIn)
     if ((await validateSettings(provider, account, { [name]: value })) !== null) delete usable[name];
   return usable;
-}
-
-/** Returns the rules that admit no more clients than a server with this pg_hba.conf, or why there are none. Pure. */
-export function extractAccessRules(hba: string): Pick<SourceConfiguration, 'accessRules' | 'accessProblem'> {
-  const original = findOriginalRules(hba);
-  if (original === null) {
-    if (withoutAccessBlock(hba) !== hba) return { accessProblem: 'it runs an older version of Understudy' };
-    const defaults = [renderHba('password'), renderHba('certificate')];
-    if (defaults.map(digestOtherLines).includes(digestOtherLines(hba))) return { accessRules: null };
-  }
-  const ownLines = withoutManagedBlock(hba);
-  // A router has no Unix socket, and always asks for a password.
-  const accessRules =
-    original ??
-    ownLines
-      .replace(/^[ \t]*(#|local\s).*/gm, '')
-      .replace(/(?<=\s)(trust|password)(?=[ \t]*(#.*)?$)/gm, 'scram-sha-256');
-  try {
-    const rules = parseAccessRules(accessRules);
-    // A member sees the router's address, whereas access rules apply to the client's.
-    if (original === null && ownLines !== hba && rules.some(({ address }) => address !== 'all'))
-      return { accessProblem: 'its pg_hba.conf was edited by hand' };
-    return { accessRules: original ?? accessRules.replace(/^\s*\n/gm, '') };
-  } catch (error) {
-    if (!(error instanceof UnderstudyError)) throw error;
-    return { accessProblem: `a router cannot enforce its pg_hba.conf (${error.details['why']})` };
-  }
 }

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
+import { extractAccessRules } from '../../src/config/extract-access-rules.ts';
 import { withManagedBlock } from '../../src/config/managed-block.ts';
 import { withAccessBlock } from '../../src/config/member-hba.ts';
 import { renderHba } from '../../src/config/settings-files.ts';
-import { extractAccessRules } from '../../src/instance/source-configuration.ts';
 
 const RULES = 'host all intern all reject\nhost all all 10.0.0.0/8 scram-sha-256\n';
 const problem = (text: string) => ({ accessProblem: expect.stringContaining(text) });

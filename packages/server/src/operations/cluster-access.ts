@@ -6,16 +6,12 @@ import {
   type ClusterState,
   decideConfiguredAccess,
   decideStartAccess,
-  findAccessRule,
-  findLockOut,
   recordAppliedAccess,
-  rejectsEverywhere,
   requireFeatures,
   type SoftwareList,
-  UnderstudyError,
   updateRequiredFeatures,
 } from '@understudy/core/cluster';
-import { parseAccessRules } from '@understudy/postgres/config';
+import { checkAccessRules } from '@understudy/postgres/config';
 import type { AccessController, OperationResult } from '../api/facade.ts';
 import type { Start } from '../declarations/records.ts';
 import type { OperationContext } from './context.ts';
@@ -118,21 +114,9 @@ export class ClusterAccessController implements AccessController {
 
   /** Throws `bad-access-rules`. Returns warnings, as sentences. */
   check(text: string | null): readonly string[] {
-    if (text === null) return [];
-    const rules = parseAccessRules(text);
-    const cert = rules.find(({ method }) => method === 'cert');
-    if (cert !== undefined && !this.#deps.canRoutersLogInWithoutPassword)
-      throw new UnderstudyError('bad-access-rules', {
-        why: `line ${cert.line}: with the method cert the router has no password, so the servers must recognize it by \`machineTls\`, or be created by \`understudy up\`. Use scram-sha-256 clientcert=verify-full instead`,
-      });
-    const decisive = rules.filter(rule => rule.method !== 'reject' || rejectsEverywhere(rule));
-    const why = findLockOut(rules);
-    if (why !== null) throw new UnderstudyError('bad-access-rules', { why });
-    const user = this.#deps.superuserRole();
-    const login = { user, database: 'postgres', isPhysicalReplication: false, isFrom: () => true, groups: [user] };
-    const admitsSuperuser = [true, false].some(
-      isEncrypted => (findAccessRule(decisive, { ...login, isEncrypted })?.method ?? 'reject') !== 'reject',
-    );
-    return admitsSuperuser ? [] : [`No rule admits ${user}, which \`understudy psql\`, \`url\` and \`explain\` use.`];
+    const { superuserRole, canRoutersLogInWithoutPassword } = this.#deps;
+    return text === null
+      ? []
+      : checkAccessRules(text, { superuserRole: superuserRole(), canRoutersLogInWithoutPassword });
   }
 }
