@@ -517,7 +517,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Authentication',
-    how: '`scram-sha-256`, and `md5` or `cert` where an [access rule](operating/access.md) says so. `trust`, LDAP, GSSAPI and peer do not work.',
+    how: '`scram-sha-256`, and `md5`, `cert`, `ldap` or `oauth` where an [access rule](operating/access.md) says so. `trust`, `peer` and `password` ask for SCRAM. GSSAPI, PAM, RADIUS and ident do not work. After `cert`, `ldap` or `oauth`, `system_user` is NULL.',
     why: 'The router must log in to the servers as the client without ever knowing a password.',
     allows: null,
   },

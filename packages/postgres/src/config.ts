@@ -1,7 +1,7 @@
 // A server's settings and access rules, and the files that hold them.
 
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
-export { checkAccessRules } from './config/check-access-rules.ts';
+export { checkAccessRules, listAccessRuleProblems } from './config/check-access-rules.ts';
 export { readUnsafeCommitDefaults, UNSAFE_COMMIT_DEFAULTS_SQL } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
 export { planFileRepairs } from './config/file-repairs.ts';
@@ -16,7 +16,14 @@ export {
   withoutAccessBlock,
 } from './config/member-hba.ts';
 export { parseAccessRules } from './config/parse-access-rules.ts';
+export { withNameMaps } from './config/parse-name-maps.ts';
 export { readPassfile } from './config/passfile.ts';
+export {
+  canExclude,
+  MAX_PRIVILEGED_ROLES,
+  PRIVILEGED_ROLES_SQL,
+  type PrivilegedRoles,
+} from './config/privileged-roles.ts';
 export { computeRecoverySettings, readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
 export { rewriteFileAtomically } from './config/rewrite-file.ts';
 export {

@@ -16,7 +16,7 @@ export type VerifierSource =
   | { readonly kind: 'function' }
   /** pg_authid, which the router's role must be allowed to read. */
   | { readonly kind: 'catalog' }
-  /** Passwords, or verifiers in pg_authid's format, by role name. No other role may log in. */
+  /** Passwords, or verifiers and hashes in pg_authid's format, by role name. No other role may log in. */
   | { readonly kind: 'users'; readonly passwords: Readonly<Record<string, string>> };
 
 export interface PeerAddress extends Address {
@@ -37,6 +37,10 @@ export interface ProxyOptions extends RouterOptions {
   readonly secrets: VerifierSource;
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
+  /** The authorities of LDAP servers and OAuth issuers, in PEM. Null stands for those that the system trusts. */
+  readonly providerCa: string | null;
+  /** The passwords with which the proxy searches LDAP directories, by DN. */
+  readonly ldapPasswords: Readonly<Record<string, string>>;
   /** The other proxies that report to the cluster's store. They count like `peers`. */
   readonly discoveredPeers: readonly PeerAddress[];
   /** Seeds the salts that are shown for roles that do not exist. All workers get the same value. */
@@ -58,6 +62,8 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   socketDirectory: null,
   secrets: { kind: 'function' },
   tls: null,
+  providerCa: null,
+  ldapPasswords: {},
   discoveredPeers: [],
   mockSaltSecret: randomBytes(32).toString('hex'),
   failureDelayMs: 250,

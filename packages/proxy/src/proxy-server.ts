@@ -31,11 +31,13 @@ import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
 import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
+import { LoginFailure } from './auth/login-errors.ts';
 import { PendingSockets } from './auth/pending-sockets.ts';
 import { pipeReplicationClientToPrimary, type WalSender } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientLimit } from './client-limit.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
+import { ConnectionLog } from './connection-log.ts';
 import { drainClients } from './drain.ts';
 import { getProxyName, type ProxyOptions } from './options.ts';
 import { ProxyPeers } from './peers/proxy-peers.ts';
@@ -69,6 +71,7 @@ export class ProxyServer {
   readonly #peerSockets = new Set<Socket>();
   readonly #pendingSockets: PendingSockets;
   readonly #failedLogins: FailedLoginLog;
+  readonly #connectionLog: ConnectionLog;
   readonly #log: (line: string) => void;
   #unixServer: Server | null = null;
   #unsubscribe = (): void => undefined;
@@ -97,6 +100,8 @@ export class ProxyServer {
     this.#pendingSockets = new PendingSockets(this.#options);
     this.#log = log;
     this.#failedLogins = new FailedLoginLog(log);
+    const listServers = () => this.#components?.router.context.lookupServers.addresses ?? [];
+    this.#connectionLog = new ConnectionLog(this.#options, listServers, log);
   }
 
   /**
@@ -436,7 +441,10 @@ export class ProxyServer {
   /** Like PostgreSQL, closes the connection without waiting for the peer. */
   #refuse(socket: Socket, attempt: LoginAttempt, error: Error): void {
     const failure = toStartupFailure(error);
-    this.#failedLogins.record(attempt, failure.fields);
+    const { code, message } = failure.fields;
+    const detail = error instanceof LoginFailure ? error.logDetail : '';
+    if (detail !== null)
+      this.#failedLogins.record(attempt, { code, message: detail ? `${message}: ${detail}` : message });
     if (socket.writable) socket.write(failure.toErrorResponse());
     socket.destroySoon();
   }
@@ -465,6 +473,7 @@ export class ProxyServer {
       }
       if (client.kind === 'session') await this.#startSession(client, key, onEnd);
       else await this.#startReplication(client, key, onEnd);
+      void this.#connectionLog.record(client);
     } catch (error) {
       onEnd();
       this.#refuse(socket, { host: address.host, user: identity.user, database }, error as Error);

@@ -58,6 +58,10 @@ export function readAuthentication(frame: Buffer, start = 0, end: number = frame
   }
 }
 
+export function encodeAuthenticationCleartextPassword(): Buffer {
+  return new MessageWriter().int32(3).frame(BackendMessageType.authentication);
+}
+
 export function encodeAuthenticationMd5(salt: Buffer): Buffer {
   return new MessageWriter().int32(5).raw(salt).frame(BackendMessageType.authentication);
 }

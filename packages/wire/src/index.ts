@@ -9,6 +9,7 @@ export * from './fields.ts';
 export * from './frames.ts';
 export * as frontend from './frontend.ts';
 export * from './md5.ts';
+export * from './oauth-bearer.ts';
 export { saslprep } from './saslprep.ts';
 export * from './scram-client.ts';
 export * from './scram-keys.ts';

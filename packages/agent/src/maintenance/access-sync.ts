@@ -12,14 +12,21 @@ import {
   withManagedHbaRules,
 } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
+import { PrivilegedRolesWatch } from './privileged-roles-watch.ts';
 
 const RETRY_MS = 5000;
 
 export class AccessRulesSync {
   readonly #server: PostgresServer;
   readonly #onChange: () => void;
-  /** The file's text and the version of the rules when they last agreed. */
-  #synced: { readonly text: string; readonly version: number; readonly digest: string } | null = null;
+  readonly #privileged: PrivilegedRolesWatch;
+  /** The file's text, the version of the rules and the privileged roles when they last agreed. */
+  #synced: {
+    readonly text: string;
+    readonly version: number;
+    readonly roles: string | null;
+    readonly digest: string;
+  } | null = null;
   #hasIgnoredEdits = false;
   /** The version of the rules that the file is being compared with, or null. */
   #checkingVersion: number | null = null;
@@ -32,6 +39,7 @@ export class AccessRulesSync {
   constructor(server: PostgresServer, onChange: () => void) {
     this.#server = server;
     this.#onChange = onChange;
+    this.#privileged = new PrivilegedRolesWatch(server);
   }
 
   /** True while the file of a stopped server is checked or written. The server must not start with the old rules. */
@@ -58,7 +66,9 @@ export class AccessRulesSync {
     if (performance.now() < (this.#failure?.retryAtMs ?? 0)) return;
     const version = state.access?.version ?? 0;
     this.#checkingVersion = version;
-    await this.#syncFile(state).catch((error: Error) => this.#recordFailure(error));
+    await this.#syncFile(state, server.kind === 'primary' || server.kind === 'replica').catch((error: Error) =>
+      this.#recordFailure(error),
+    );
     this.#checkingVersion = null;
     if (version !== this.#checkedVersion || this.#isWriting) this.#onChange();
     this.#checkedVersion = version;
@@ -69,28 +79,41 @@ export class AccessRulesSync {
   describeProblem({ state, members }: AgentView, { server, hbaDigest }: MemberReport): string | null {
     if (this.#failure !== null) return `pg_hba.conf could not be updated (${this.#failure.message})`;
     if (typeof state.access?.text === 'string')
-      return this.#hasIgnoredEdits ? "pg_hba.conf was edited, but the cluster's access rules override it" : null;
+      return this.#hasIgnoredEdits
+        ? "pg_hba.conf was edited, but the cluster's access rules override it"
+        : this.#privileged.problem;
     const onPrimary = state.rule === null ? undefined : members[state.rule.primary]?.report.hbaDigest;
     const differs = server.kind === 'replica' && onPrimary && hbaDigest && onPrimary !== hbaDigest;
     return differs ? 'The primary has other lines in pg_hba.conf' : null;
   }
 
-  async #syncFile({ access }: ClusterState): Promise<void> {
+  async #syncFile({ access }: ClusterState, isRunning: boolean): Promise<void> {
     const { spec } = this.#server;
     if (this.#needsReload && this.#server.pid !== null) this.#server.reload();
     this.#needsReload = false;
+    await this.#privileged.update(access?.text ?? null, isRunning);
+    const roles = this.#privileged.json;
     const text = await readIfExists(spec.paths.hbaFile);
     const version = access?.version ?? 0;
     // A missing file is restored with the rules of Understudy's own roles, before the server starts.
     if (text === '') return;
-    if (this.#failure === null && text === this.#synced?.text && version === this.#synced.version) return;
+    if (
+      this.#failure === null &&
+      text === this.#synced?.text &&
+      version === this.#synced.version &&
+      roles === this.#synced.roles
+    )
+      return;
     const hasTls = spec.settings.tlsDirectory !== null;
-    const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, hasTls), spec);
+    const wanted =
+      access === undefined
+        ? text
+        : withManagedHbaRules(withAccessBlock(text, access, hasTls, this.#privileged.roles), spec);
     if (wanted !== text) return await this.#write(wanted);
     // The previous agent may have ended between writing the file and the reload.
     if (this.#synced === null && access !== undefined && this.#server.pid !== null) this.#server.reload();
     this.#failure = null;
-    this.#synced = { text, version, digest: digestOtherLines(text) };
+    this.#synced = { text, version, roles, digest: digestOtherLines(text) };
     this.#hasIgnoredEdits = hasIgnoredEdits(text);
     this.#onChange();
   }

@@ -15,6 +15,7 @@ export * from './events.ts';
 export * from './failover-config.ts';
 export * from './failover-timing.ts';
 export * from './glossary.ts';
+export * from './identities.ts';
 export * from './json-shape.ts';
 export * from './libraries.ts';
 export * from './lsn.ts';

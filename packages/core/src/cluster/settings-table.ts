@@ -318,6 +318,13 @@ export const SETTINGS_TABLE = {
     scope: 'router',
     description: 'Which clients need a certificate from `clientCa`: all, or those whose access rule asks for one.',
   },
+  'tls.providerCa': {
+    type: 'path',
+    default: null,
+    scope: 'router',
+    description:
+      'Certificate authorities of the LDAP servers and OAuth issuers in access rules, in PEM format. By default, the router trusts those of the system and of Node.js.',
+  },
   'standby.of': {
     type: 'conninfo',
     default: null,
@@ -542,6 +549,18 @@ export const SETTINGS_TABLE = {
     default: 60_000,
     scope: 'routers',
     description: 'How long a client may take to log in.',
+  },
+  'proxy.providerTimeoutMs': {
+    type: { min: 100, max: 600_000 },
+    default: 5000,
+    scope: 'routers',
+    description: 'How long a login waits for each LDAP server, or for the keys of an OAuth issuer.',
+  },
+  'proxy.ldapPasswordFile': {
+    type: 'path',
+    default: null,
+    scope: 'router',
+    description: 'File with a line `"DN" "password"` for each `ldapbinddn` in the access rules.',
   },
   'proxy.idleTimeoutMs': {
     type: { min: 1, max: 604_800_000, zero: 'never' },

@@ -4,7 +4,7 @@
 import { UnderstudyError } from './errors.ts';
 
 /** The features of this version. Names are never removed. */
-export const FEATURES = ['access-rules', 'shared-settings', 'major-upgrade'] as const;
+export const FEATURES = ['access-rules', 'shared-settings', 'major-upgrade', 'login-methods'] as const;
 export type Feature = (typeof FEATURES)[number];
 
 /** What a member or proxy reports about its installation of Understudy. */

@@ -12,7 +12,7 @@ export interface LoginSet {
 
 export interface AnalyzedRule extends AccessRule {
   readonly sets: readonly LoginSet[];
-  /** One bit for each range of addresses that the rules tell apart, with and without TLS. */
+  /** One bit for each range of addresses that the rules tell apart, with and without TLS, or `UNIX_SOCKET`. */
   readonly origins: bigint;
 }
 
@@ -26,16 +26,29 @@ export interface Verdict {
 }
 
 const ALL: AccessName = { kind: 'all' };
+const UNIX_SOCKET = 1n;
+
+/** Returns the rule that ends a list: it rejects every login of `role` over TCP. */
+export const rejectRest = (role: AccessName = ALL): AccessRule => ({
+  line: Number.MAX_SAFE_INTEGER,
+  type: 'host',
+  databases: [ALL, { kind: 'replication' }],
+  roles: [role],
+  address: 'all',
+  method: 'reject',
+  clientCert: null,
+});
 
 export function analyzeRules(rules: readonly AccessRule[]): readonly AnalyzedRule[] {
   const bounds = [...new Set(rules.flatMap(({ address }) => toRange(address)))];
   return rules.map(rule => {
     const [start, end] = toRange(rule.address);
-    const bits = { host: '11', hostssl: '10', hostnossl: '01' }[rule.type];
+    const bits = { host: '11', hostssl: '10', hostnossl: '01', local: '00' }[rule.type];
+    const ofTcp = bounds.map(bound => (start <= bound && bound < end ? bits : '00')).join('');
     return {
       ...rule,
       sets: rule.databases.flatMap(database => rule.roles.map(role => toSet(database, role))),
-      origins: BigInt(`0b${bounds.map(bound => (start <= bound && bound < end ? bits : '00')).join('')}`),
+      origins: rule.type === 'local' ? UNIX_SOCKET : BigInt(`0b${ofTcp}0`),
     };
   });
 }
@@ -61,14 +74,15 @@ function toRange(network: string): [bigint, bigint] {
   return [start, start + size];
 }
 
-/** Says which logins reach a rule with one of the methods. The last rule must match everything. */
+/** Says which logins reach a rule with one of the methods. The last rule must be from {@link rejectRest}. */
 export function findVerdicts(rules: readonly AnalyzedRule[], methods: readonly AccessRule['method'][]): Verdict[] {
   if (!rules.some(({ method }) => methods.includes(method))) return [];
   const last = rules.at(-1)!;
+  const hasLocalRule = rules.some(({ type, method }) => type === 'local' && methods.includes(method));
   const entries = rules.flatMap(rule => rule.sets.map(set => ({ set, rule })));
   const findOverlapping = indexByName(entries);
   const judge = (set: LoginSet): Verdict => {
-    let left = last.origins;
+    let left = last.origins | (hasLocalRule ? UNIX_SOCKET : 0n);
     for (const { set: other, rule } of findOverlapping(set)) {
       if (!contains(other, set)) continue;
       if (methods.includes(rule.method) && (left & rule.origins) !== 0n) return { set, isReached: true, rule };
@@ -135,7 +149,7 @@ export function contains(outer: LoginSet, inner: LoginSet): boolean {
 /** Returns the two fields of a line of pg_hba.conf. */
 export function formatSet({ database, role }: LoginSet): string {
   const format = (entry: AccessName): string =>
-    entry.kind === 'name' ? `"${entry.name}"` : entry.kind === 'group' ? `+"${entry.name}"` : entry.kind;
+    'name' in entry ? `${entry.kind === 'group' ? '+' : ''}"${entry.name.replaceAll('"', '""')}"` : entry.kind;
   return `${format(database)}  ${format(role)}`;
 }
 

@@ -5,7 +5,7 @@
 // connecting from the member's own machine.
 
 import { createHash } from 'node:crypto';
-import type { AccessRule, ClusterAccess } from '@understudy/core/cluster';
+import { type AccessRule, type ClusterAccess, needsTrustedRouter } from '@understudy/core/cluster';
 import {
   type AnalyzedRule,
   analyzeRules,
@@ -19,17 +19,24 @@ import {
 } from './login-sets.ts';
 import { withManagedBlock, withoutManagedBlock } from './managed-block.ts';
 import { parseAccessRules } from './parse-access-rules.ts';
+import { type PrivilegedRoles, splitByPrivilege } from './privileged-roles.ts';
 
 const BLOCK_NAME = 'Access rules of the cluster';
 const BLOCK_HEADER = new RegExp(`^# >>> ${BLOCK_NAME}: version (\\d+), other lines (\\w+)`, 'm');
 /** The translation cannot be reversed, so the block carries the operator's text too. */
 const ORIGINAL_PREFIX = '# For standby clusters: ';
-const EVERY_LOGIN = 'all,replication  all';
-const FINAL_REJECT = { ...parseAccessRules('host all,replication all all reject')[0]!, line: Number.MAX_SAFE_INTEGER };
+/** An agent cannot ask a stopped server for its roles. */
+const PRIVILEGED_PREFIX = '# Privileged roles: ';
 
-/** Returns the lines for a member. They match every TCP connection, so no later `host` line has an effect. */
+/**
+ * Returns the lines for a member. They match every TCP connection of the roles of the last rule, so no later `host`
+ * line has an effect on those.
+ */
 function renderMemberRules(given: readonly AccessRule[], hasMachineTls: boolean): readonly string[] {
-  const rules = analyzeRules([...given, FINAL_REJECT]);
+  // A member treats all methods alike for which it must trust the router.
+  const rules = analyzeRules(
+    given.map(rule => (needsTrustedRouter(rule) ? { ...rule, method: 'cert', clientCert: 'verify-full' } : rule)),
+  );
   // With `md5`, PostgreSQL still uses SCRAM for a role that has a SCRAM verifier.
   const password = rules.some(({ method }) => method === 'md5') ? 'md5' : 'scram-sha-256';
   const withPassword = findVerdicts(rules, ['md5', 'scram-sha-256']);
@@ -39,14 +46,19 @@ function renderMemberRules(given: readonly AccessRule[], hasMachineTls: boolean)
     ...rules.flatMap(({ method, sets }) =>
       (method === 'cert' ? sets : []).map(set => `local  ${formatSet(set)}  trust`),
     ),
-    `local  ${EVERY_LOGIN}  ${password}`,
+    ...rules.at(-1)!.sets.map(set => `local  ${formatSet(set)}  ${password}`),
     ...withPassword.map(({ set, isReached }) => formatLine('host', set, 'samehost', isReached ? password : 'reject')),
     // A member does not know the authority of the clients' certificates, so it rejects those clients.
-    ...rules.flatMap(({ type, sets, address, method, clientCert }) =>
-      sets.map(set => formatLine(type, set, address, clientCert === null ? method : 'reject')),
-    ),
+    ...rules
+      .filter(isForTcp)
+      .flatMap(({ type, sets, address, method, clientCert }) =>
+        sets.map(set => formatLine(type, set, address, clientCert === null ? method : 'reject')),
+      ),
   ];
 }
+
+/** The `local` rules are about the router's socket, so a member has no lines for them. */
+const isForTcp = ({ type }: AccessRule): boolean => type !== 'local';
 
 /** The logins for which a router needs another method than a rule gives to direct clients. */
 interface RouterNeed {
@@ -86,7 +98,7 @@ function renderWithMachineTls(
       const part = intersect(set, other);
       if (part !== 'unknown') return part === null ? [] : [[part, isReached]];
       const matchesFirst = ({ line, address, type }: AnalyzedRule): boolean =>
-        line < rule.line && address === 'all' && type !== 'hostnossl';
+        line < rule.line && address === 'all' && (type === 'host' || type === 'hostssl');
       if (!isReached || matchesFirst(decisive)) return [];
       // A login that is in both sets never gets to a rule that this one covers.
       const isHidden = ({ method, line, origins, sets }: AnalyzedRule): boolean =>
@@ -122,25 +134,27 @@ function renderWithMachineTls(
     return [...needed.flatMap(([part, isReached]) => render(part, isReached)), ...render(set, whole.isReached)];
   };
 
-  const lines = moveRefusalsUp(rules).flatMap(rule => {
-    const { type, address, method } = rule;
-    // A member does not know the authority of the clients' certificates, so it rejects those clients.
-    const own = rule.clientCert === null ? method : 'reject';
-    const needs: RouterNeed[] = [trust];
-    if (own === 'reject') needs.push(anyPassword);
-    // A later `md5` rule that names no role is not taken as a sign of MD5 passwords.
-    const isMd5Likely = ({ isReached, rule: { line, roles } }: Verdict): boolean =>
-      !isReached || line < rule.line || roles.some(({ kind }) => kind === 'name');
-    if (own === 'scram-sha-256')
-      needs.push({ find: indexByName(withMd5.filter(isMd5Likely)), methods: ['md5'], method: 'md5' });
-    return rule.sets.flatMap(set => [
-      ...(type === 'hostnossl' ? [] : split(rule, set, own, needs)),
-      // As without access rules, only the member's own machine may connect without TLS.
-      ...(type !== 'hostssl' && (own === 'reject' || address === 'all')
-        ? [formatLine('hostnossl', set, own === 'reject' ? address : 'samehost', own)]
-        : []),
-    ]);
-  });
+  const lines = moveRefusalsUp(rules)
+    .filter(isForTcp)
+    .flatMap(rule => {
+      const { type, address, method } = rule;
+      // A member does not know the authority of the clients' certificates, so it rejects those clients.
+      const own = rule.clientCert === null ? method : 'reject';
+      const needs: RouterNeed[] = [trust];
+      if (own === 'reject') needs.push(anyPassword);
+      // A later `md5` rule that names no role is not taken as a sign of MD5 passwords.
+      const isMd5Likely = ({ isReached, rule: { line, roles } }: Verdict): boolean =>
+        !isReached || line < rule.line || roles.some(({ kind }) => kind === 'name');
+      if (own === 'scram-sha-256')
+        needs.push({ find: indexByName(withMd5.filter(isMd5Likely)), methods: ['md5'], method: 'md5' });
+      return rule.sets.flatMap(set => [
+        ...(type === 'hostnossl' ? [] : split(rule, set, own, needs)),
+        // As without access rules, only the member's own machine may connect without TLS.
+        ...(type !== 'hostssl' && (own === 'reject' || address === 'all')
+          ? [formatLine('hostnossl', set, own === 'reject' ? address : 'samehost', own)]
+          : []),
+      ]);
+    });
   return [...new Set(lines)];
 }
 
@@ -168,23 +182,39 @@ function formatLine(type: AccessRule['type'], set: LoginSet, address: string, me
   return `${type}  ${formatSet(set)}  ${address}  ${method}`;
 }
 
-/** Returns the text of pg_hba.conf with the block at its top, or without it if there are no rules. */
-export function withAccessBlock(hba: string, { version, text }: ClusterAccess, hasMachineTls: boolean): string {
+/**
+ * Returns the text of pg_hba.conf with the block at its top, or without it if there are no rules.
+ *
+ * @param privileged By default, the roles for which the present block was written.
+ */
+export function withAccessBlock(
+  hba: string,
+  { version, text }: ClusterAccess,
+  hasMachineTls: boolean,
+  privileged: PrivilegedRoles | null = JSON.parse(readComment(hba, PRIVILEGED_PREFIX) ?? 'null'),
+): string {
   if (text === null) return withoutAccessBlock(hba);
   const [, writtenVersion, digest] = BLOCK_HEADER.exec(hba) ?? [];
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
   const lines = [
-    ...renderMemberRules(parseAccessRules(text), hasMachineTls),
-    `${ORIGINAL_PREFIX}${Buffer.from(text).toString('base64')}`,
+    ...splitByPrivilege(parseAccessRules(text), privileged).flatMap(rules => renderMemberRules(rules, hasMachineTls)),
+    formatComment(ORIGINAL_PREFIX, text),
+    ...(privileged === null ? [] : [formatComment(PRIVILEGED_PREFIX, JSON.stringify(privileged))]),
   ];
   return withManagedBlock(hba, header, lines, BLOCK_NAME);
 }
 
 /** Returns the rules from which the block was written, or null if the file does not have them. */
 export function findOriginalRules(hba: string): string | null {
-  const line = hba.split('\n').find(each => each.startsWith(ORIGINAL_PREFIX));
-  return line === undefined ? null : Buffer.from(line.slice(ORIGINAL_PREFIX.length), 'base64').toString();
+  return readComment(hba, ORIGINAL_PREFIX);
+}
+
+const formatComment = (prefix: string, text: string): string => `${prefix}${Buffer.from(text).toString('base64')}`;
+
+function readComment(hba: string, prefix: string): string | null {
+  const line = hba.split('\n').find(each => each.startsWith(prefix));
+  return line === undefined ? null : Buffer.from(line.slice(prefix.length), 'base64').toString();
 }
 
 export function withoutAccessBlock(hba: string): string {

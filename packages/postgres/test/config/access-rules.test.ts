@@ -30,12 +30,11 @@ describe('access rules', () => {
   });
 
   it.each([
-    ['local all all peer', 'no Unix socket'],
-    ['host all all all trust', 'without any proof'],
-    ['host all all all ldap', 'could not log in'],
+    ['host all all all peer', 'only local rules'],
+    ['host all all all ident', 'ident is not supported'],
     ['host all all all', 'needs a type'],
     ['host all all all cert', 'only hostssl'],
-    ['hostssl all all all cert map=x', 'option map=x'],
+    ['hostssl all all all cert map=x', 'map x has no line'],
     ['host all /^a all md5', 'regular expression'],
     ['host @dbs all all md5', 'names a file'],
     ['host all "a all md5', 'not closed'],

@@ -13,8 +13,13 @@ test.each([
   ['a cluster with rules', managed, { accessRules: RULES }],
   ['an older version', managed.replace(/^# For standby.*/m, ''), problem('older')],
   ['an edited member', withManagedBlock(RULES, 'its own roles', []), problem('by hand')],
-  ['a plain server', `# a\nlocal all all peer\n${RULES.replace('scram-sha-256', 'trust')}`, { accessRules: RULES }],
-  ['a server with LDAP', `# a\n${RULES}host all all all ldap\n`, problem('line 4')],
+  ['a plain server', `# a \\\nb\nlocal all all peer\n\n${RULES}`, { accessRules: `local all all peer\n${RULES}` }],
+  [
+    'a server with a map',
+    'hostssl all all all cert map=m',
+    { accessRules: 'hostssl all all all cert map=m\nmap m a b\n' },
+  ],
+  ['a server with PAM', `# a\n${RULES}host all all all pam\n`, problem('line 4')],
 ])('the access rules of %s', (_, hba, expected) => {
-  expect(extractAccessRules(hba)).toEqual(expected);
+  expect(extractAccessRules(hba, 'm a b\nother c d')).toEqual(expected);
 });

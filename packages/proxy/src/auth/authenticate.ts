@@ -1,30 +1,40 @@
 // Authenticates a client, and obtains the credential with which the proxy then logs in to the servers as that
-// client. A SCRAM-SHA-256 exchange reveals the client's ClientKey. For MD5, the stored hash is the credential.
+// client. A SCRAM-SHA-256 exchange reveals the client's ClientKey. For MD5, the stored hash is the credential. The
+// other methods yield none, and the members trust the proxy instead.
 
 import { timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
+import type { AccessRule } from '@understudy/core/cluster';
 import type { BackendCredential, ClientIdentity, LoginProfile } from '@understudy/router';
-import { atEndOfTurn, protocolViolationError, readNextSocketChunk } from '@understudy/router';
+import { atEndOfTurn, protocolViolationError, RouterFailure, wrongPasswordError } from '@understudy/router';
 import {
   backend,
   computeMd5Response,
   FRAME_HEADER_BYTES,
-  FrontendMessageType,
   frontend,
   ProtocolError,
   type ScramSecret,
   ScramServer,
 } from '@understudy/wire';
 import { takeRandomBytes } from '../random-bytes.ts';
-import { type AuthenticationMethod, accessDeniedError, type LoginRequest } from './access-check.ts';
+import type { AccessDecision, LoginRequest } from './access-check.ts';
+import type { IdentityProviders } from './identity-providers.ts';
+import { accessDeniedError } from './login-errors.ts';
+import { PasswordMessageReader } from './password-messages.ts';
+import { exchangeLdap, exchangeOAuth } from './provider-exchanges.ts';
 import type { RoleLookupResult } from './verifier-store.ts';
 
-/** No legitimate password message is larger than this. */
-const MAX_PASSWORD_MESSAGE_BYTES = 10_000;
+/** How a client has proved who it is. */
+export interface LoginProof {
+  readonly method: AccessRule['method'];
+  /** The role's name, a DN, a token's claim or a certificate's common name. */
+  readonly identity: string;
+}
 
 export interface AuthenticationResult {
   readonly identity: ClientIdentity;
+  readonly proof: LoginProof;
   readonly login: LoginProfile;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
@@ -32,37 +42,43 @@ export interface AuthenticationResult {
   readonly unreadBytes: Buffer;
 }
 
+export interface AuthenticationInputs {
+  readonly access: AccessDecision;
+  /** Must be known before the first request for a password, which pg_isready takes for readiness. */
+  readonly role: RoleLookupResult;
+  /** Channel binding data for TLS connections, or null to offer no channel binding. */
+  readonly certificateBinding: Buffer | null;
+  readonly providers: IdentityProviders;
+}
+
 /**
- * Runs the exchange of `method`. Returns `refused` for a wrong password, and null if the client disconnects, as
- * psql does when it has no password yet.
+ * Runs the exchange of the rule's method. Returns the error for a wrong password or token, and null if the client
+ * disconnects, as psql does when it has no password yet.
  *
- * @param role Must be known before the first request for a password, which pg_isready takes for readiness.
- * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
- * @throws RouterFailure on a protocol violation.
+ * @throws RouterFailure if the login fails for another reason, which does not count as a guess.
  */
 export async function authenticateClient(
   { socket, user }: LoginRequest,
-  method: AuthenticationMethod,
-  role: RoleLookupResult,
-  certificateBinding: Buffer | null,
+  { access, role, certificateBinding, providers }: AuthenticationInputs,
   buffered: Buffer,
-): Promise<AuthenticationResult | 'refused' | null> {
+): Promise<AuthenticationResult | RouterFailure | null> {
   const messages = new PasswordMessageReader(socket, buffered);
-  let outcome: ExchangeOutcome = { credential: { kind: 'none' } };
-  try {
-    // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.
-    if (method === 'md5' && role.md5Hash !== null) outcome = await exchangeMd5(socket, messages, role.md5Hash);
-    else if (method !== 'cert')
-      outcome = await exchangeScram(
-        socket,
-        messages,
-        role.secret,
-        socket instanceof TLSSocket ? certificateBinding : null,
-      );
-  } catch (error) {
-    throw error instanceof ProtocolError ? protocolViolationError(error.message) : error;
-  }
-  if (outcome === null || outcome === 'refused') return outcome;
+  const { rule, groups, certificateName } = access;
+  // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.
+  const usesMd5 = role.md5Hash !== null && (rule?.method === 'md5' || role.isFromUsersFile);
+  const exchange = async (): Promise<ExchangeOutcome | RouterFailure> => {
+    if (rule?.method === 'cert') return { credential: NO_CREDENTIAL, provedName: certificateName! };
+    const client = { socket, messages, user, groups, providers };
+    if (rule?.ldap) return toOutcome(await exchangeLdap(client, rule.ldap));
+    if (rule?.oauth) return toOutcome(await exchangeOAuth(client, rule.oauth, rule.map));
+    if (usesMd5) return await exchangeMd5(socket, messages, role.md5Hash);
+    return await exchangeScram(socket, messages, role.secret, socket instanceof TLSSocket ? certificateBinding : null);
+  };
+  const outcome = await exchange().catch((error: Error) =>
+    Promise.reject(error instanceof ProtocolError ? protocolViolationError(error.message) : error),
+  );
+  if (outcome === 'refused') return wrongPasswordError(user);
+  if (outcome === null || outcome instanceof RouterFailure) return outcome;
   const { exists, login, connectionLimit } = role;
   if (!exists) throw accessDeniedError(`role "${user}" does not exist`);
   // A session usually starts in this turn of the event loop, and its first messages then share the write.
@@ -70,12 +86,22 @@ export async function authenticateClient(
   atEndOfTurn(() => socket.uncork());
   if (outcome.lastMessage) socket.write(outcome.lastMessage);
   socket.write(backend.AUTHENTICATION_OK);
-  const identity = { user, credential: outcome.credential };
-  return { identity, login, connectionLimit, unreadBytes: messages.unreadBytes() };
+  const { credential, provedName = user } = outcome;
+  const method = credential.kind === 'none' ? rule!.method : usesMd5 ? 'md5' : 'scram-sha-256';
+  const proof = { method, identity: provedName };
+  return { identity: { user, credential }, proof, login, connectionLimit, unreadBytes: messages.unreadBytes() };
 }
 
-/** `lastMessage` is still to be sent to the client. */
-type ExchangeOutcome = { readonly credential: BackendCredential; readonly lastMessage?: Buffer } | 'refused' | null;
+/** `lastMessage` is still to be sent to the client. `provedName` is absent if the client has proved the role's name. */
+type ExchangeOutcome =
+  | { readonly credential: BackendCredential; readonly provedName?: string; readonly lastMessage?: Buffer }
+  | 'refused'
+  | null;
+
+const NO_CREDENTIAL: BackendCredential = { kind: 'none' };
+
+const toOutcome = (result: string | RouterFailure | null): ExchangeOutcome | RouterFailure =>
+  typeof result === 'string' ? { credential: NO_CREDENTIAL, provedName: result } : result;
 
 async function exchangeScram(
   socket: Socket,
@@ -105,46 +131,4 @@ async function exchangeMd5(socket: Socket, messages: PasswordMessageReader, hash
   const [response, expected] = [message.subarray(FRAME_HEADER_BYTES), computeMd5Response(hash, salt)];
   const isCorrect = response.length === expected.length && timingSafeEqual(response, expected);
   return isCorrect ? { credential: { kind: 'md5', hash } } : 'refused';
-}
-
-/** Reads password messages from a client, and rejects all other messages. */
-class PasswordMessageReader {
-  readonly #socket: Socket;
-  #data: Buffer;
-
-  constructor(socket: Socket, buffered: Buffer) {
-    this.#socket = socket;
-    this.#data = buffered;
-  }
-
-  /**
-   * Returns the next complete message, or null if the client has disconnected. Throws ProtocolError for any other
-   * message type.
-   */
-  async next(): Promise<Buffer | null> {
-    for (;;) {
-      const frame = this.#takeMessage();
-      if (frame !== null) return frame;
-      const chunk = await readNextSocketChunk(this.#socket);
-      if (chunk === null) return null;
-      this.#data = this.#data.length === 0 ? chunk : Buffer.concat([this.#data, chunk]);
-    }
-  }
-
-  unreadBytes(): Buffer {
-    return this.#data;
-  }
-
-  #takeMessage(): Buffer | null {
-    if (this.#data.length < FRAME_HEADER_BYTES) return null;
-    if (this.#data[0] !== FrontendMessageType.password)
-      throw new ProtocolError(`expected SASL response, got message type ${this.#data[0]}`);
-    const bytes = 1 + this.#data.readInt32BE(1);
-    if (bytes < FRAME_HEADER_BYTES || bytes > MAX_PASSWORD_MESSAGE_BYTES)
-      throw new ProtocolError('a password message of impossible length');
-    if (this.#data.length < bytes) return null;
-    const frame = this.#data.subarray(0, bytes);
-    this.#data = this.#data.subarray(bytes);
-    return frame;
-  }
 }

@@ -13,6 +13,7 @@ import {
   type LoginSettingsResult,
   missingUserError,
   protocolViolationError,
+  RouterFailure,
   resolveLoginSettings,
   tooManyFailedLoginsError,
   wrongPasswordError,
@@ -20,12 +21,14 @@ import {
 import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 import { authenticatePeer } from '../peers/serve-peer.ts';
-import { accessDeniedError, checkAccess, type LoginRequest } from './access-check.ts';
-import { isInNetwork, normalizeAddress } from './addresses.ts';
-import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
+import { checkAccess, type LoginRequest } from './access-check.ts';
+import { isInNetwork, isLoopbackAddress, normalizeAddress } from './addresses.ts';
+import { type AuthenticationResult, authenticateClient, type LoginProof } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
 import type { LoginAttempt } from './failed-login-log.ts';
 import { type HandshakeResult, performHandshake } from './handshake.ts';
+import { IdentityProviders } from './identity-providers.ts';
+import { accessDeniedError } from './login-errors.ts';
 import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
 import { LookupQueue } from './lookup-queue.ts';
 import { type ClientAddress, readProxyHeader } from './proxy-protocol.ts';
@@ -36,6 +39,7 @@ export interface AuthenticatedClient {
   readonly socket: Socket;
   readonly address: ClientAddress;
   readonly identity: ClientIdentity;
+  readonly proof: LoginProof;
   readonly database: string;
   /** The server-side properties of the client's role and database, such as their default settings. */
   readonly login: LoginProfile;
@@ -81,9 +85,11 @@ export class ClientAcceptor {
   readonly #accessRules: ClientAcceptorOptions['accessRules'];
   readonly #throttle: LoginThrottle;
   readonly #lookups = new LookupQueue();
+  readonly #providers: IdentityProviders;
 
   constructor({ options, tls, verifiers, accessRules, clients, onRefusedLogin }: ClientAcceptorOptions) {
     this.#options = options;
+    this.#providers = new IdentityProviders(options);
     this.#tls = tls;
     this.#verifiers = verifiers;
     this.#accessRules = accessRules;
@@ -109,8 +115,12 @@ export class ClientAcceptor {
       const address = header.source ?? peer;
       const handshake = await performHandshake(socket, isUnix ? null : this.#tls, header.unreadBytes);
       switch (handshake.kind) {
-        case 'startup':
-          return await this.#login(handshake, address);
+        case 'startup': {
+          const isOwn = (host: string): boolean =>
+            isLoopbackAddress(host) || host === normalizeAddress(socket.localAddress ?? '');
+          const isOnThisMachine = isOwn(peer.host) && isOwn(address.host);
+          return await this.#login(handshake, address, { isUnixSocket: isUnix, isOnThisMachine });
+        }
         case 'peer':
           return await this.#loginPeer(socket, address.host);
         case 'cancel':
@@ -158,6 +168,7 @@ export class ClientAcceptor {
   async #login(
     handshake: Extract<HandshakeResult, { kind: 'startup' }>,
     address: ClientAddress,
+    origin: Pick<LoginRequest, 'isUnixSocket' | 'isOnThisMachine'>,
   ): Promise<AcceptResult> {
     const { socket, parameters } = handshake;
     const user = truncateName(parameters.get('user') ?? '');
@@ -172,10 +183,10 @@ export class ClientAcceptor {
       if (user === '') throw missingUserError();
       const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
       const hasMachineTls = this.#options.serverTls !== null;
-      const request = { host: address.host, user, database, socket, isPhysicalReplication, hasMachineTls };
+      const request = { ...origin, host: address.host, user, database, socket, isPhysicalReplication, hasMachineTls };
       const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
-      const { identity, unreadBytes, connectionLimit } = result;
+      const { identity, proof, unreadBytes, connectionLimit } = result;
       const login = await this.#lookups
         .run(socket, () => this.#verifiers.addSettingChecks(result.login, [user, database], parameters))
         .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
@@ -193,6 +204,7 @@ export class ClientAcceptor {
         socket,
         address,
         identity,
+        proof,
         database,
         login,
         protocolMinorVersion,
@@ -218,20 +230,27 @@ export class ClientAcceptor {
   async #authenticate(request: LoginRequest, buffered: Buffer): Promise<AuthenticationResult | null> {
     const { socket, host: address, user, database } = request;
     if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
-    const method = await checkAccess(this.#accessRules(), request, name =>
+    const access = await checkAccess(this.#accessRules(), request, name =>
       this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)),
     );
     const role = await this.#lookups
       .run(socket, () => this.#verifiers.lookup(user, database))
       .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
-    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
-    const result = await authenticateClient(request, method, role, this.#tls?.channelBinding ?? null, buffered);
+    const needsScram = (access.rule?.method ?? 'scram-sha-256') === 'scram-sha-256' && !role.isFromUsersFile;
+    if (needsScram && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
+    const certificateBinding = this.#tls?.channelBinding ?? null;
+    const result = await authenticateClient(
+      request,
+      { access, role, certificateBinding, providers: this.#providers },
+      buffered,
+    );
     if (result === null) return null;
-    if (result !== 'refused' && !(await this.#verifiers.isOutdated(result.identity, database))) return result;
+    const isRefused = result instanceof RouterFailure;
+    if (!isRefused && !(await this.#verifiers.isOutdated(result.identity, database))) return result;
     this.#onRefusedLogin(address, user);
     const delayMs = this.#throttle.recordFailure(address, user, performance.now());
     if (delayMs > 0) await sleep(delayMs);
-    throw wrongPasswordError(user);
+    throw isRefused ? result : wrongPasswordError(user);
   }
 }
 

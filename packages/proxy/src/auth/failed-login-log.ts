@@ -37,9 +37,9 @@ export class FailedLoginLog {
       return;
     }
     this.#lines.set(kind, total + 1).set(source, lines + 1);
-    const reason = quote(message.replaceAll('"', "'"));
+    const reason = quoteLogValue(message.replaceAll('"', "'"));
     this.#write(
-      `login failed: address=${host} code=${code} role=${quote(user)} database=${quote(database)} reason=${reason}`,
+      `login failed: address=${host} code=${code} role=${quoteLogValue(user)} database=${quoteLogValue(database)} reason=${reason}`,
     );
   }
 
@@ -54,7 +54,7 @@ export class FailedLoginLog {
 }
 
 /** Percent-encodes whatever would let a client's text pass for another field or line. */
-function quote(text: string): string {
+export function quoteLogValue(text: string): string {
   const encode = (character: string): string => Buffer.from(character).toString('hex').replace(/../g, '%$&');
   return `"${text.slice(0, MAX_VALUE_LENGTH).replace(/["=%\\\p{C}\p{Zl}\p{Zp}]/gu, encode)}"`;
 }

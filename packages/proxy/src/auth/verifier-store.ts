@@ -3,7 +3,7 @@
 import { createHmac, randomUUID } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { IS_PRIVILEGED_ROLE_SQL, ROUTER_ROLE } from '@understudy/core/cluster';
 import { getServerKey } from '@understudy/core/routing';
 import type { BackendConnection, ClientIdentity, LookupServer, LookupServers, ServerAddress } from '@understudy/router';
 import {
@@ -63,7 +63,7 @@ const QUERIES = {
   groups: new PreparedInternalQuery(`WITH RECURSIVE g(oid) AS (
       SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name
       UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
-    SELECT pg_catalog.pg_get_userbyid(oid) FROM g`),
+    SELECT r.rolname, ${IS_PRIVILEGED_ROLE_SQL} FROM g, pg_catalog.pg_roles AS r WHERE r.oid OPERATOR(pg_catalog.=) g.oid`),
   inheritedRoles: new PreparedInternalQuery(`SELECT g.rolname FROM pg_catalog.pg_roles AS r, pg_catalog.pg_roles AS g
     WHERE r.rolname OPERATOR(pg_catalog.=) $1::pg_catalog.name AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE')
       AND (NOT r.rolsuper OR g.rolname OPERATOR(pg_catalog.=) 'pg_read_all_stats')`),
@@ -125,6 +125,14 @@ const FACTS_PER_LOGIN = 4;
 export interface RoleLookupResult extends Omit<RoleRecord, 'verifier'> {
   readonly exists: boolean;
   readonly secret: ScramSecret;
+  /** If true, an MD5 hash needs no `md5` rule, because the operator has listed it. */
+  readonly isFromUsersFile: boolean;
+}
+
+export interface RoleMembership {
+  readonly groups: readonly string[];
+  /** See `IS_PRIVILEGED_ROLE_SQL`. */
+  readonly isPrivileged: boolean;
 }
 
 /** Fetches role verifiers from the servers. It caches none, because it would not learn of a new password. */
@@ -173,7 +181,8 @@ export class ScramVerifierStore {
     const secret: ScramSecret = verifier
       ? { kind: 'verifier', verifier }
       : { kind: 'mock', salt: this.#mockSalt(user) };
-    return { exists: role !== null, secret, md5Hash, connectionLimit, login };
+    const isFromUsersFile = this.#options.secrets.kind === 'users';
+    return { exists: role !== null, secret, md5Hash, connectionLimit, login, isFromUsersFile };
   }
 
   /**
@@ -210,12 +219,13 @@ export class ScramVerifierStore {
   }
 
   /**
-   * Returns true if the client has matched a verifier of the users file that the servers no longer accept. Unlike a
-   * password, a verifier can be tried only with the keys from a client's login.
+   * Returns true if the client has matched a verifier or hash of the users file that the servers no longer accept. Unlike a
+   * password, a verifier is tried only with the keys from a client's login.
    */
   async isOutdated(identity: ClientIdentity, database: string): Promise<boolean> {
     const { secrets } = this.#options;
-    if (secrets.kind !== 'users' || !parseScramVerifier(secrets.passwords[identity.user] ?? '')) return false;
+    const stored = (secrets.kind === 'users' && secrets.passwords[identity.user]) || '';
+    if (!parseScramVerifier(stored) && !isMd5Hash(stored)) return false;
     const key = JSON.stringify([identity, database]);
     const { usesPrimary, addresses } = this.#servers();
     // A replica may still accept a password that the primary has rejected.
@@ -255,11 +265,12 @@ export class ScramVerifierStore {
    * Returns `role` and the roles of which it is a direct or indirect member. As in pg_hba.conf, being a superuser does
    * not count. Rejects if no server is reachable.
    */
-  async lookupGroups(role: string): Promise<readonly string[]> {
+  async lookupGroups(role: string): Promise<RoleMembership> {
     const { rows, from } = await this.#retryWhileNoServer(() => this.#query(QUERIES.groups, role));
     const groups = rows.map(([name]) => name ?? '');
-    this.#requireNotOutdated([toRoleFact(['groups', role], groups.toSorted())], from);
-    return groups;
+    const isPrivileged = rows.some(row => row[1] === 't');
+    this.#requireNotOutdated([toRoleFact(['groups', role], [String(isPrivileged), ...groups.toSorted()])], from);
+    return { groups, isPrivileged };
   }
 
   /**
@@ -394,10 +405,11 @@ export class ScramVerifierStore {
   ): Promise<{ readonly role: RoleRecord; readonly answer: Answer } | null> {
     const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
     if (password === undefined) return null;
-    const verifier = await this.#deriveVerifier(user, password);
-    if (verifier === null) return null;
+    const md5Hash = isMd5Hash(password) ? password : null;
+    const verifier = md5Hash === null ? await this.#deriveVerifier(user, password) : null;
+    if (verifier === null && md5Hash === null) return null;
     const answer = await this.#query(QUERIES.profile, user, database);
-    return { answer, role: { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(answer.rows[0]) } };
+    return { answer, role: { verifier, md5Hash, connectionLimit: -1, login: parseLoginProfile(answer.rows[0]) } };
   }
 
   async #deriveVerifier(user: string, password: string): Promise<ScramVerifier | null> {

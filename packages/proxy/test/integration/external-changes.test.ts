@@ -1,4 +1,5 @@
-import { readFileSync } from 'node:fs';
+import { hash } from 'node:crypto';
+import { readFileSync, readFileSync, writeFileSync } from 'node:fs';
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { configure, Endpoint } from '../../../../test/support/hosted-service.ts';
@@ -270,6 +271,21 @@ it('G16: a password that the server no longer accepts admits nobody, although it
   });
   for (const user of ['app', 'hashed']) expect(await tryQuery({ port, user, password: 'new' })).toBe('admitted');
   await waitForAlarm(servers, /^$/);
+});
+
+it('G16: an MD5 hash in the users file admits its role while the server accepts it', async () => {
+  const servers = await open(0);
+  await sql(servers.primary, "set password_encryption = md5; create role legacy login password 'pw'");
+  const { hbaFile } = servers.primary.spec.paths;
+  writeFileSync(hbaFile, `host all legacy all md5\n${readFileSync(hbaFile, 'utf8')}`);
+  servers.primary.server.reload();
+  const passwords = { app: 'pw', legacy: `md5${hash('md5', 'pwlegacy')}` };
+  const port = await servers.proxy({ ...AS_APP, secrets: { kind: 'users', passwords } });
+  await until('the rule', async () => (await tryQuery({ port, user: 'legacy' })) === 'admitted');
+  for (const password of ['other', passwords.legacy])
+    expect(await tryQuery({ port, user: 'legacy', password })).toContain('password authentication failed');
+  await sql(servers.primary, "set password_encryption = md5; alter role legacy password 'new'");
+  await until('the refusal', async () => (await tryQuery({ port, user: 'legacy' })).includes('authentication failed'));
 });
 
 it('G16: understudy.user_secret is not called while a less privileged role can replace it', async () => {

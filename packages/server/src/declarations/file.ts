@@ -1,7 +1,7 @@
 // Reads the declarations of a file, finds their passwords, and names the lines of their mistakes.
 
 import { resolve } from 'node:path';
-import { findLockOut, UnderstudyError } from '@understudy/core/cluster';
+import { UnderstudyError } from '@understudy/core/cluster';
 import {
   type Declarations,
   type FilePath,
@@ -12,7 +12,7 @@ import {
   showName,
 } from '@understudy/core/declarations';
 import { errnoOf } from '@understudy/os';
-import { parseAccessRules } from '@understudy/postgres/config';
+import { listAccessRuleProblems } from '@understudy/postgres/config';
 import type { DeclaredPassword } from '../api/facade.ts';
 import { type ConfigFile, readReferencedFile } from '../settings/file.ts';
 import { getBaseDirectory } from '../settings/file-entries.ts';
@@ -90,7 +90,7 @@ export async function loadDeclaredFile(file: ConfigFile, sources: PasswordSource
 /** Validates the file's declarations, with the result of {@link readPasswords}. */
 export function parseDeclaredFile(file: ConfigFile, given: readonly DeclaredPassword[]): DeclaredFile {
   const { declarations, problems: own } = parseDeclarations(file.declared);
-  const ruleProblems = listAccessRuleProblems(file.declared['accessRules']);
+  const ruleProblems = listRuleProblems(file.declared['accessRules']);
   const problems = [...own, ...ruleProblems];
   const passwords = new Map<string, string>();
   const givenByRole = new Map(given.map(each => [each.role, each]));
@@ -115,26 +115,15 @@ function describeBadPassword(password: string): string | null {
   return password.length > MAX_PASSWORD_LENGTH ? `it is longer than ${MAX_PASSWORD_LENGTH} characters` : null;
 }
 
-function listAccessRuleProblems(text: unknown): readonly Problem[] {
+function listRuleProblems(text: unknown): readonly Problem[] {
   const path = ['accessRules'];
   if (text === undefined || text === null || text === false || text === '') return [];
   if (typeof text !== 'string') return [{ path, message: 'must be a text in the syntax of pg_hba.conf' }];
-  const check = (part: string): string | null => {
-    try {
-      const rules = parseAccessRules(part);
-      return part === text ? findLockOut(rules) : null;
-    } catch (error) {
-      if (!(error instanceof UnderstudyError)) throw error;
-      return String(error.details['why']).replace(/^line 1: /, '');
-    }
-  };
-  const why = check(text);
-  if (why === null) return [];
-  const ofLines = text.split(/\r?\n/).flatMap((line, index) => {
-    const message = check(`${line}\n\n`);
-    return message === null ? [] : [{ path, message: `has a bad rule: ${message}`, lineInText: index + 1 }];
-  });
-  return ofLines.length > 0 ? ofLines : [{ path, message: `were refused: ${why}` }];
+  return listAccessRuleProblems(text).map(({ line, message }) =>
+    line === null
+      ? { path, message: `were refused: ${message}` }
+      : { path, message: `has a bad rule: ${message}`, lineInText: line },
+  );
 }
 
 const formatPath = (path: FilePath): string =>

@@ -6,10 +6,11 @@ import {
   type ClusterState,
   decideConfiguredAccess,
   decideStartAccess,
+  listAccessFeatures,
   recordAppliedAccess,
   requireFeatures,
   type SoftwareList,
-  updateRequiredFeatures,
+  withAccessFeatures,
 } from '@understudy/core/cluster';
 import { checkAccessRules } from '@understudy/postgres/config';
 import type { AccessController, OperationResult } from '../api/facade.ts';
@@ -21,6 +22,7 @@ interface ClusterAccessDeps {
   readonly superuserRole: () => string;
   /** True if the members can recognize a router without a password, by its certificate or by a private socket. */
   readonly canRoutersLogInWithoutPassword: boolean;
+  readonly hasUnixSocket: boolean;
 }
 
 const toDigest = (text: string): string => hash('sha256', text, 'base64url');
@@ -87,13 +89,13 @@ export class ClusterAccessController implements AccessController {
     const change = sourceRules ? { text: sourceRules } : wanted;
     const { text } = change;
     const warning = ['', ...this.check(wanted.text)].join(' ');
-    if (text !== null) requireFeatures(['access-rules'], this.#deps.software());
+    requireFeatures(listAccessFeatures(text), this.#deps.software());
     if (isDryRun) return context.buildResult(`The change is valid. Nothing was changed.${warning}`);
     await context.updateState(
       state => ({
         ...state,
         access: { ...state.access, textBeforeFile: undefined, version: (state.access?.version ?? 0) + 1, ...change },
-        requiredFeatures: updateRequiredFeatures(state.requiredFeatures, 'access-rules', text !== null),
+        requiredFeatures: withAccessFeatures(state.requiredFeatures, text),
       }),
       `An operator ${text === null ? 'removed' : 'replaced'} the access rules (pg_hba.conf) of the cluster.`,
     );
@@ -114,9 +116,6 @@ export class ClusterAccessController implements AccessController {
 
   /** Throws `bad-access-rules`. Returns warnings, as sentences. */
   check(text: string | null): readonly string[] {
-    const { superuserRole, canRoutersLogInWithoutPassword } = this.#deps;
-    return text === null
-      ? []
-      : checkAccessRules(text, { superuserRole: superuserRole(), canRoutersLogInWithoutPassword });
+    return text === null ? [] : checkAccessRules(text, { ...this.#deps, superuserRole: this.#deps.superuserRole() });
   }
 }

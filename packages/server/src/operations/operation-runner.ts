@@ -132,6 +132,7 @@ export class OperationRunner implements ClusterFacade {
       software: deps.software,
       superuserRole: () => deps.secrets().superuserRole,
       canRoutersLogInWithoutPassword: deps.machineTls !== null || deps.memberPlacement.where === 'here',
+      hasUnixSocket: deps.settings.socketDir !== null,
     });
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);

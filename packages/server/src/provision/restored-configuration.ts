@@ -1,7 +1,13 @@
 // Gives a cluster that is made from an archive the access rules and settings of the restored moment.
 
 import type { RestoredConfiguration } from '@understudy/archive';
-import { type ClusterState, formatSettingValue, getSetting, updateRequiredFeatures } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  formatSettingValue,
+  getSetting,
+  updateRequiredFeatures,
+  withAccessFeatures,
+} from '@understudy/core/cluster';
 import type { SourcedSettings } from '../settings/load.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { configureDurability, toDurabilityKeys } from '../settings/shared.ts';
@@ -25,7 +31,7 @@ export function withRestoredConfiguration(
   if (statefulSets && record)
     for (const [key, value] of Object.entries(toDurabilityKeys(record.durability)))
       if (!sources.has(key) && value !== getSetting(settings, key)) values[key] ??= formatSettingValue(value);
-  const features = updateRequiredFeatures(state.requiredFeatures, 'access-rules', accessRules !== null);
+  const features = withAccessFeatures(state.requiredFeatures, accessRules);
   const next: ClusterState = {
     ...state,
     ...(accessRules !== null && { access: { version: 1, text: accessRules } }),

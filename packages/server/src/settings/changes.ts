@@ -37,6 +37,8 @@ const COMPARED_PROXY_KEYS: readonly SettingKey[] = [
   'tls.cert',
   'tls.clientCa',
   'tls.clientCert',
+  'tls.providerCa',
+  'proxy.ldapPasswordFile',
 ];
 
 const findTlsModeConflict = (settings: Settings): SettingKey | undefined =>

@@ -21,6 +21,7 @@ import type { ReloadCause } from '../settings/reloads.ts';
 import { withSharedSettings } from '../settings/shared.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { ProxyProcess, type ProxyProcessOptions } from './processes/proxy-process.ts';
+import { type ProviderFiles, readProviderFiles } from './provider-files.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
 import { describeWorkerMismatch, withWorkerCount } from './worker-count.ts';
 
@@ -64,7 +65,13 @@ interface RouterConfig extends Pick<ProxyOptions, 'tls'> {
   readonly current: SourcedSettings;
   readonly state: ClusterState | null;
   readonly access: ServerAccess;
+  readonly providerFiles: ProviderFiles;
 }
+
+const toOptions = ({ settings, tls, access, providerFiles }: RouterConfig): ProxyOptions => ({
+  ...buildProxyOptions(settings, tls, access),
+  ...providerFiles,
+});
 
 function withDefaultConnectionLimit(loaded: SourcedSettings, limit: number | undefined): SourcedSettings {
   const key = 'proxy.maxServerConnections';
@@ -81,7 +88,7 @@ function findConnectionLimit({ settings }: SourcedSettings, state: ClusterState 
 async function resolveConfig(
   { source, started, tlsDirectory }: RouterServiceOptions,
   loaded: SourcedSettings,
-): Promise<Omit<RouterConfig, 'access'>> {
+): Promise<Omit<RouterConfig, 'access' | 'providerFiles'>> {
   const state = source.store?.current.state ?? null;
   const current = withDefaultConnectionLimit(
     loaded,
@@ -126,10 +133,11 @@ export class RouterService {
   /** Starts the proxy's process, without waiting until it listens. Throws `bad-certificate` or `bad-config`. */
   static async start(options: RouterServiceOptions): Promise<RouterService> {
     const { source, started, name = null, host, port } = options;
-    const config = await resolveConfig(options, started);
+    const forClients = await resolveConfig(options, started);
     const access = source.access ?? (await source.readAccess());
-    const proxy = { ...buildProxyOptions(config.settings, config.tls, access), name, host, port };
-    return new RouterService(options, { ...config, access }, await withWorkerCount(proxy, source.serverHosts));
+    const config = { ...forClients, access, providerFiles: await readProviderFiles(forClients.settings) };
+    const proxy = { ...toOptions(config), name, host, port };
+    return new RouterService(options, config, await withWorkerCount(proxy, source.serverHosts));
   }
 
   get config(): RouterConfig {
@@ -173,11 +181,15 @@ export class RouterService {
     const record = (error: Error): undefined => void errors.push(error);
     const forClients =
       (await readSettings().then(withTls).catch(record)) ?? (await withTls(this.#config.current).catch(record));
-    return { ...this.#config, ...forClients, access: (await source.readAccess().catch(record)) ?? this.#config.access };
+    const config = { ...this.#config, ...forClients };
+    return {
+      ...config,
+      access: (await source.readAccess().catch(record)) ?? config.access,
+      providerFiles: (await readProviderFiles(config.settings).catch(record)) ?? config.providerFiles,
+    };
   }
 
   async #apply(config: RouterConfig, isForced: boolean): Promise<void> {
-    const toOptions = ({ settings, tls, access }: RouterConfig) => buildProxyOptions(settings, tls, access);
     const toWanted = ({ current, state }: RouterConfig) => withSharedSettings(current.settings, state?.settings);
     const options = toOptions(config);
     const needsReload = isForced || !isDeepStrictEqual(options, toOptions(this.#config));

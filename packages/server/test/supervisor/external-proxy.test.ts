@@ -94,12 +94,13 @@ describe('the users file', () => {
     expect(parseUsersFile(text)).toEqual({ app: 'secret', 'o"brien': 'a "quoted" one', svc: VERIFIER });
   });
 
+  it('takes an MD5 hash', () => {
+    const hash = `md5${'0'.repeat(32)}`;
+    expect(parseUsersFile(`"app" "${hash}"`)).toEqual({ app: hash });
+  });
+
   it.each([
     ['app secret', 'line 1 is not "role" "password"'],
-    [
-      '"app" "md5d41d8cd98f00b204e9800998ecf8427e"',
-      'line 1 has an MD5 hash; a password or a SCRAM-SHA-256 verifier is needed',
-    ],
     ['"app" "SCRAM-SHA-256$x"', 'line 1 has a malformed SCRAM-SHA-256 verifier'],
     ['; nobody', 'it lists no role'],
   ])('%s is refused: %s', (text, why) => {

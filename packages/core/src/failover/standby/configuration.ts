@@ -11,7 +11,7 @@ import {
   normalizeSettingValue,
   type SettingChanges,
   type SourceConfiguration,
-  updateRequiredFeatures,
+  withAccessFeatures,
   withSettingChanges,
 } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -79,7 +79,7 @@ function withSourceRules(state: ClusterState, { accessRules }: SourceConfigurati
   return {
     ...state,
     access: { ...state.access, textBeforeFile: undefined, version: version + 1, text: accessRules },
-    requiredFeatures: updateRequiredFeatures(state.requiredFeatures, 'access-rules', accessRules !== null),
+    requiredFeatures: withAccessFeatures(state.requiredFeatures, accessRules),
   };
 }
 

@@ -8,6 +8,7 @@ export function addAccessCommands(config: Command, define: DefineCommand): void 
   const change = () => import('../commands/access/change.ts');
   define(access, 'set', 'Replace the access rules of all routers and members.', change)
     .argument('<file>', 'rules in the syntax of pg_hba.conf, or - for standard input')
+    .option('--maps <file>', 'a pg_ident.conf with the user name maps that the rules use')
     .option(...DRY_RUN_OPTION);
   define(access, 'get', 'Print the access rules.', () => import('../commands/access/get.ts'));
   define(access, 'reset', 'Remove the access rules.', change).option(...DRY_RUN_OPTION);
