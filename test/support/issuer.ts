@@ -6,7 +6,7 @@ import { createServer, type RequestListener } from 'node:http';
 import { createServer as createTlsServer } from 'node:https';
 import type { AddressInfo } from 'node:net';
 import { SignJWT } from 'jose';
-import Provider from 'oidc-provider';
+import { Provider } from 'oidc-provider';
 
 export const AUDIENCE = 'urn:example:database';
 export const DEVICE_GRANT = 'urn:ietf:params:oauth:grant-type:device_code';

@@ -30,6 +30,9 @@ export interface OAuthOptions {
   readonly token: 'sasl' | 'password';
 }
 
+/** What a directory or an issuer says of a client. `refusal` is for the log. */
+export type ProviderVerdict = { readonly identity: string } | { readonly refusal: string };
+
 /** A line of a user name map. In a role's name, `\1` stands for the first group of the identity's expression. */
 export interface NameMapping {
   readonly identity: string | RegExp;

@@ -31,7 +31,7 @@ const TYPES: ReadonlyMap<string, AccessRule['type'] | null> = new Map([
 ]);
 
 /** The router logs in to the servers with what it learns from a SCRAM exchange, which these methods would not have. */
-const METHODS_READ_AS_SCRAM: readonly string[] = ['trust', 'peer', 'password'];
+const METHODS_READ_AS_SCRAM: ReadonlySet<string> = new Set(['trust', 'peer', 'password']);
 
 /** The options of each method, besides those of certificates. */
 const METHOD_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
@@ -161,7 +161,7 @@ class RulesParser implements InspectedRules {
     if (method === 'peer' && type !== 'local') throw new RuleError('only local rules can have the method peer');
     const clientCert = parseClientCert(method, options);
     if (clientCert !== null && type !== 'hostssl') throw new RuleError('only hostssl rules can check a certificate');
-    if (METHODS_READ_AS_SCRAM.includes(method)) return { method: 'scram-sha-256', clientCert };
+    if (METHODS_READ_AS_SCRAM.has(method)) return { method: 'scram-sha-256', clientCert };
     const mapName = options.get('map');
     const map = mapName === undefined ? undefined : this.#maps.get(mapName);
     if (mapName !== undefined && map === undefined)

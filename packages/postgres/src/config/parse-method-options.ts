@@ -63,8 +63,13 @@ function expandLdapUrl(url: string): readonly (readonly [string, string])[] {
   if (match === null) throw new RuleError('ldapurl has the form ldap[s]://host[:port]/basedn[?attribute?scope?filter]');
   const [, scheme, server, port, basedn, attributes, scope, searchfilter] = match;
   const parts = {
-    ...{ scheme: scheme!.toLowerCase(), server, port, basedn, searchfilter },
-    ...{ searchattribute: attributes?.split(',')[0], scope: scope?.toLowerCase() || 'base' },
+    scheme: scheme!.toLowerCase(),
+    server,
+    port,
+    basedn,
+    searchfilter,
+    searchattribute: attributes?.split(',')[0],
+    scope: scope?.toLowerCase() || 'base',
   };
   try {
     return Object.entries(parts).flatMap(([name, value]) =>

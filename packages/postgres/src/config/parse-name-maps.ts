@@ -47,11 +47,10 @@ function compile(source: string, usesGroup: boolean): RegExp {
 
 /** Returns the text of pg_hba.conf, followed by the lines of pg_ident.conf that its `cert` and `oauth` rules use. */
 export function withNameMaps(hba: string, ident: string): string {
-  const used = splitHbaLines(hba)
-    .filter(({ fields }) => !fields.includes('peer') && !fields.includes('ident'))
-    .flatMap(({ fields }) => fields.flatMap(splitList).map(unquote));
+  const rules = splitHbaLines(hba).filter(({ fields }) => fields.includes('cert') || fields.includes('oauth'));
+  const used = new Set(rules.flatMap(({ fields }) => fields.flatMap(splitList).map(unquote)));
   const lines = splitHbaLines(ident)
-    .filter(({ fields: [name] }) => used.includes(`map=${unquote(name!)}`))
+    .filter(({ fields: [name] }) => used.has(`map=${unquote(name!)}`))
     .map(({ fields }) => `map ${fields.join(' ')}\n`);
   return lines.length === 0 ? hba : `${hba.trimEnd()}\n${lines.join('')}`;
 }

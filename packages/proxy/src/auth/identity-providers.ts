@@ -2,14 +2,11 @@
 
 import type { Socket } from 'node:net';
 import { createSecureContext, getCACertificates, type SecureContext } from 'node:tls';
-import type { LdapOptions, OAuthOptions } from '@understudy/core/cluster';
+import type { LdapOptions, OAuthOptions, ProviderVerdict } from '@understudy/core/cluster';
 import type { ProxyOptions } from '../options.ts';
 import { providerUnavailableError } from './login-errors.ts';
 import { LookupQueue } from './lookup-queue.ts';
 import type { OAuthIssuer } from './oauth-issuer.ts';
-
-/** `refusal` is for the log. */
-export type ProviderVerdict = { readonly identity: string } | { readonly refusal: string };
 
 export class IdentityProviders {
   readonly #options: ProxyOptions;

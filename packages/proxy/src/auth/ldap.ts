@@ -2,9 +2,8 @@
 
 import { isIP } from 'node:net';
 import type { SecureContext } from 'node:tls';
-import type { LdapOptions, LdapSearch } from '@understudy/core/cluster';
+import type { LdapOptions, LdapSearch, ProviderVerdict } from '@understudy/core/cluster';
 import { BusyError, Client, type DN, Filter, ResultCodeError, UnavailableError } from 'ldapts';
-import type { ProviderVerdict } from './identity-providers.ts';
 
 export interface LdapAccess {
   /** The passwords of the accounts that search, by DN. */

@@ -4,9 +4,8 @@ import { get as getHttp, type IncomingMessage } from 'node:http';
 import { Agent, get as getHttps } from 'node:https';
 import { performance } from 'node:perf_hooks';
 import type { SecureContext } from 'node:tls';
-import type { OAuthOptions } from '@understudy/core/cluster';
+import type { OAuthOptions, ProviderVerdict } from '@understudy/core/cluster';
 import { createLocalJWKSet, errors, type JSONWebKeySet, type JWTPayload, type JWTVerifyGetKey, jwtVerify } from 'jose';
-import type { ProviderVerdict } from './identity-providers.ts';
 
 const MAX_DOCUMENT_BYTES = 1024 * 1024;
 /** A withdrawn key, or a lost issuer, admits people for at most this long, and only if the issuer allows a cache. */

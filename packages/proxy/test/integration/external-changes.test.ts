@@ -1,5 +1,5 @@
 import { hash } from 'node:crypto';
-import { readFileSync, readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { configure, Endpoint } from '../../../../test/support/hosted-service.ts';

@@ -16,13 +16,13 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { ManualTopology, testProxyOptions, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
-import { until } from '../../../../../test/support/wait.ts';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
   issueMachineCertificate,
   issueRouterCertificate,
 } from '../../../src/certificates/authority.ts';
+import { loadHba } from './ruled-proxy.ts';
 
 /** The first is the address of the router and the members. */
 const ADDRESSES = ['127.0.0.1', '127.0.0.2', '127.0.0.3', '127.0.0.4'];
@@ -78,21 +78,15 @@ describe.runIf(process.platform === 'linux')('the first matching access rule dec
     return member;
   }
 
-  async function load(member: TestMember, hba: string): Promise<void> {
-    const loadedAt = async () => (await sql(member, 'SELECT pg_conf_load_time()::text AS at'))[0]?.['at'];
-    const before = await loadedAt();
-    writeFileSync(member.spec.paths.hbaFile, hba);
-    member.server.reload();
-    await until('the reload', async () => (await loadedAt()) !== before);
-    expect(await sql(member, "SELECT error FROM pg_hba_file_rules WHERE error !~ 'SSL is disabled'")).toEqual([]);
-  }
-
   const toText = (rules: readonly string[]): string => [`host all postgres all ${SCRAM}`, ...rules, ''].join('\n');
 
   /** Gives the rules to the member, and returns the port of a proxy that has no connections from earlier rules. */
   async function apply(member: TestMember, rules: readonly string[]): Promise<number> {
     const text = toText(rules);
-    await load(member, withManagedHbaRules(withAccessBlock('', { version: 1, text }, member === withTls), member.spec));
+    await loadHba(
+      member,
+      withManagedHbaRules(withAccessBlock('', { version: 1, text }, member === withTls), member.spec),
+    );
     const parsed = parseAccessRules(text);
     const topology = Object.assign(new ManualTopology(topologyWithPrimary(1, member, [])), {
       accessRules: () => parsed,
@@ -138,7 +132,7 @@ describe.runIf(process.platform === 'linux')('the first matching access rule dec
       ...SEEDS.map(generateRules),
     ].map(rules => ({ rules })),
   )('under list %#', async ({ rules }) => {
-    await load(plain, toText(rules));
+    await loadHba(plain, toText(rules));
     const proxies = [await apply(withTls, rules), await apply(withoutTls, rules)];
     const differences: string[] = [];
     for (const user of ['ann', 'bob'])

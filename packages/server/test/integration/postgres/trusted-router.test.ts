@@ -1,11 +1,13 @@
 // For whom a member trusts a router, the rules of the router's Unix socket, and the log of connections.
 
+import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, test, vi } from 'vitest';
 import { AUDIENCE } from '../../../../../test/support/issuer.ts';
 import { tryQuery } from '../../../../../test/support/logins.ts';
 import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import { until } from '../../../../../test/support/wait.ts';
+import { AccessRulesSync } from '../../../../agent/src/maintenance/access-sync.ts';
 import { issueRouterCertificate } from '../../../src/certificates/authority.ts';
 import { type RuledProxy, startRuledProxy } from './ruled-proxy.ts';
 
@@ -53,6 +55,24 @@ test.each([
   await proxy.setRules(`hostssl all +staff,runner all ${method}`, 'host all all all md5', 'map any person all');
   expect(await listTrusted()).toEqual(['ann', 'runner']);
   expect(await proxy.login({ user: 'copier', ssl })).toBe('admitted');
+});
+
+test("G16: a member's agent ends the trust for a role that has become privileged", async () => {
+  const sync = new AccessRulesSync(proxy.member.server, () => undefined);
+  const text = 'host all postgres all md5\nhost all all all ldap ldapserver=127.0.0.1 ldapprefix=uid=';
+  const awaitTrusted = (users: string) =>
+    until(`the trust for ${users}`, async () => {
+      await sync.sync(
+        { access: { version: 2, text } } as ClusterState,
+        { server: { kind: 'primary' } } as MemberReport,
+      );
+      return (await listTrusted()).join() === users;
+    });
+  await awaitTrusted('ann,bob');
+  await sql(proxy.member, 'GRANT copier TO bob');
+  await awaitTrusted('ann');
+  await sql(proxy.member, 'REVOKE copier FROM bob');
+  await awaitTrusted('ann,bob');
 });
 
 test('G16: a map lets a certificate log in as the roles that it lists', async () => {
