@@ -39,6 +39,9 @@ export interface NameMapping {
   readonly role: { readonly kind: 'name' | 'group'; readonly name: string } | { readonly kind: 'all' };
 }
 
+/** Bounds the time that a regular expression takes. */
+const MAX_MAPPED_IDENTITY_LENGTH = 1024;
+
 /**
  * True if `identity` may log in as `user`, which is a member of `groups`. Without a map, the names must be equal. This
  * follows check_ident_usermap in src/backend/libpq/hba.c.
@@ -49,6 +52,7 @@ export function mayLogInAs(
   { user, groups }: { readonly user: string; readonly groups: readonly string[] },
 ): boolean {
   if (map === undefined) return identity === user;
+  if (identity.length > MAX_MAPPED_IDENTITY_LENGTH) return false;
   return map.some(({ identity: pattern, role }) => {
     const match = typeof pattern === 'string' ? (pattern === identity ? [] : null) : pattern.exec(identity);
     if (match === null) return false;

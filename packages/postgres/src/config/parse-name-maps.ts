@@ -31,6 +31,9 @@ function compile(source: string, usesGroup: boolean): RegExp {
   const refuse = (why: string): RuleError => new RuleError(`the regular expression ${source} ${why}`);
   if (parts.join('') !== source)
     throw refuse('has an option, an escape or a class that a router might read differently from PostgreSQL');
+  // PostgreSQL's engine does not backtrack. Here, one long name could stop the router.
+  if (parts.some((part, i) => /^[*+{]$/.test(part) && parts[i - 1] === ')'))
+    throw refuse('repeats a group, which could take a router too long');
   if (usesGroup && !parts.includes('(')) throw refuse('has no group for \\1');
   // Of several ways to match, PostgreSQL takes the longest, and JavaScript the first.
   const upToGroup = parts.slice(0, parts.indexOf(')', parts.indexOf('(')));

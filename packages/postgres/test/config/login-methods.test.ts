@@ -93,6 +93,7 @@ it.each([
   [String.raw`map a /\bann b`, 'differently'],
   [String.raw`map a /^(a|ab) \1`, 'another'],
   [String.raw`map a /^a \1`, 'no group'],
+  ['map a /^(a+)+$ b', 'repeats a group'],
   ['map a /a** b', 'not valid'],
   ['map a b', 'an identity and a role'],
 ])('%s is refused', (text, reason) => {
@@ -103,6 +104,8 @@ it.each([
   ['ann ann', 'ann', true],
   ['Ann ann', 'ann', false],
   ['"Ann Lee" ann', 'Ann Lee', true],
+  ['/^a ann', 'a'.repeat(1024), true],
+  ['/^a ann', 'a'.repeat(1025), false],
   ['boss all', 'boss', true],
   ['boss "all"', 'boss', false],
   ['boss +staff', 'boss', true],
@@ -111,7 +114,7 @@ it.each([
   [String.raw`/^(.*)@a\.org$ \1`, 'ann@a.org\n', false],
   [String.raw`/^(.*)@a\.org$ \1`, 'all@a.org', false],
   [String.raw`"/^([^@\d]{1,3})-\w+$" a\1`, 'nn-x', true],
-])('the mapping %s lets %j log in as ann: %s', (mapping, identity, isAdmitted) => {
+])('mapping %#, %s', (mapping, identity, isAdmitted) => {
   const [rule] = parseAccessRules(withNameMaps(`${OAUTH} map=m`, `# people\nm ${mapping}\nunused /(?i)a b`));
   expect(mayLogInAs(rule!.map, identity, { user: 'ann', groups: ['ann', 'staff'] })).toBe(isAdmitted);
 });
