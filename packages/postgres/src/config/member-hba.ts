@@ -19,7 +19,7 @@ import {
 } from './login-sets.ts';
 import { withManagedBlock, withoutManagedBlock } from './managed-block.ts';
 import { parseAccessRules } from './parse-access-rules.ts';
-import { type PrivilegedRoles, splitByPrivilege } from './privileged-roles.ts';
+import { type PrivilegedRoles, renderByPrivilege } from './privileged-roles.ts';
 
 const BLOCK_NAME = 'Access rules of the cluster';
 const BLOCK_HEADER = new RegExp(`^# >>> ${BLOCK_NAME}: version (\\d+), other lines (\\w+)`, 'm');
@@ -198,7 +198,7 @@ export function withAccessBlock(
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
   const lines = [
-    ...splitByPrivilege(parseAccessRules(text), privileged).flatMap(rules => renderMemberRules(rules, hasMachineTls)),
+    ...renderByPrivilege(parseAccessRules(text), privileged, rules => renderMemberRules(rules, hasMachineTls)),
     formatComment(ORIGINAL_PREFIX, text),
     ...(privileged === null ? [] : [formatComment(PRIVILEGED_PREFIX, JSON.stringify(privileged))]),
   ];

@@ -38,33 +38,44 @@ const canBeWritten = (name: string): boolean => !/^\/|[\p{Cc}\uFFFD]/u.test(name
 export const canExclude = (roles: PrivilegedRoles): boolean =>
   roles.length <= MAX_PRIVILEGED_ROLES && roles.every(({ user }) => canBeWritten(user));
 
+/** No real role or database has this name. */
+const PLACEHOLDER = '\0';
+
 /**
- * Returns lists of rules that each end with {@link rejectRest}: one for each privileged role, if a rule excludes them, and
- * then one for all other roles. While the privileged roles are not known, such a rule admits only the roles that it names.
+ * Returns the lines of each privileged role, if a rule excludes them, and then those of all other roles. While the
+ * privileged roles are not known, such a rule admits only the roles that it names.
+ *
+ * @param render Returns the lines for a list of rules that ends with {@link rejectRest}.
  */
-export function splitByPrivilege(
+export function renderByPrivilege(
   rules: readonly AccessRule[],
   privileged: PrivilegedRoles | null,
-): readonly (readonly AccessRule[])[] {
-  if (!rules.some(excludesPrivilegedRoles)) return [[...rules, rejectRest()]];
+  render: (rules: readonly AccessRule[]) => readonly string[],
+): readonly string[] {
+  if (!rules.some(excludesPrivilegedRoles)) return render([...rules, rejectRest()]);
   if (privileged === null || !canExclude(privileged)) {
     const narrow = (rule: AccessRule): readonly AccessRule[] => [
       { ...rule, roles: rule.roles.filter(({ kind }) => kind === 'name') },
       { ...rule, method: 'reject' },
     ];
-    return [[...rules.flatMap(rule => (excludesPrivilegedRoles(rule) ? narrow(rule) : rule)), rejectRest()]];
+    return render([...rules.flatMap(rule => (excludesPrivilegedRoles(rule) ? narrow(rule) : rule)), rejectRest()]);
   }
-  const ownLists = privileged.map(role => {
-    const matching = rules.filter(({ roles }) => roles.some(entry => matchesRole(entry, role)));
-    const self = { kind: 'name', name: role.user } as const;
-    const groups = role.groups.filter(canBeWritten).map(name => ({ kind: 'name', name }) as const);
-    const own = matching.map(rule => ({
-      ...rule,
-      databases: rule.databases.flatMap(entry => (entry.kind === 'samerole' ? groups : entry)),
-      roles: [self],
-      method: excludesPrivilegedRole(rule, role.user) ? 'reject' : rule.method,
-    }));
-    return [...own, rejectRest(self)];
+  // Roles that meet the same rules share one rendering, because it takes long enough to endanger the agent's lease.
+  const linesByShape = new Map<string, readonly string[]>();
+  const databases = new Set(rules.flatMap(rule => rule.databases.map(entry => entry.kind === 'name' && entry.name)));
+  const ownLines = privileged.flatMap(role => {
+    // With `sameuser`, the lines depend on whether a rule names the role's database.
+    const self = { kind: 'name', name: databases.has(role.user) ? role.user : PLACEHOLDER } as const;
+    const own = rules
+      .filter(({ roles }) => roles.some(entry => matchesRole(entry, role)))
+      .map(rule => ({
+        ...rule,
+        roles: [self],
+        method: excludesPrivilegedRole(rule, role.user) ? 'reject' : rule.method,
+      }));
+    const shape = `${self.name} ${own.map(({ line, method }) => line + method)}`;
+    const lines = linesByShape.getOrInsertComputed(shape, () => render([...own, rejectRest(self)]));
+    return lines.map(line => line.replaceAll(PLACEHOLDER, () => role.user.replaceAll('"', '""')));
   });
-  return [...ownLists, [...rules, rejectRest()]];
+  return [...ownLines, ...render([...rules, rejectRest()])];
 }
