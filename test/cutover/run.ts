@@ -129,7 +129,11 @@ class Run {
     this.#writer.start();
     const from = `postgres://copier:first@127.0.0.1:${this.#source.linkPort}/postgres`;
     const version = this.#scenario.method === 'physical' ? ['system'] : ['embedded', '--postgres', '18'];
-    expectSuccess(await this.#cluster.up('--replicas', '0', '--from', from, '--follow', '--provider', ...version));
+    // Only a superuser can read pg_hba.conf.
+    const rules = this.#scenario.isSuperuser ? [] : ['--access-rules', 'none'];
+    expectSuccess(
+      await this.#cluster.up('--replicas', '0', '--from', from, '--follow', ...rules, '--provider', ...version),
+    );
     await this.#waitForCopy();
   }
 
@@ -275,6 +279,8 @@ class Run {
     // The application may arrive before the operator has run the remedies.
     await query(app, 'select').catch(() => undefined);
     await query({ connectionString }, ...remedies);
+    const earlierRules = /config access set .*?(\S+)`/.exec(output)?.[1];
+    if (earlierRules) expectSuccess(await this.#cluster.command('config', 'access', 'set', earlierRules));
     await this.#source.sql('postgres', 'alter database shop allow_connections true');
     const expected = await this.#source.sql('shop', ROWS_SQL);
     const rows = await query(app, ROWS_SQL);

@@ -1,7 +1,7 @@
 // A server's settings and access rules, and the files that hold them.
 
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
-export { checkAccessRules } from './config/check-access-rules.ts';
+export { type AccessRulesTarget, checkAccessRules } from './config/check-access-rules.ts';
 export { readUnsafeCommitDefaults, UNSAFE_COMMIT_DEFAULTS_SQL } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
 export { planFileRepairs } from './config/file-repairs.ts';

@@ -53,6 +53,7 @@ export {
   setSlotHorizon,
   signalSlotSyncWorker,
 } from './instance/slots.ts';
+export { readSourceAccessRules, type SourceAccessRules } from './instance/source-access-rules.ts';
 export { readSourceConfiguration } from './instance/source-configuration.ts';
 export {
   dropSlotOnSourceServer,

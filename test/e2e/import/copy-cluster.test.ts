@@ -1,4 +1,4 @@
-import { rm } from 'node:fs/promises';
+import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { readControlFile } from '@understudy/postgres/formats';
 import { expect, it, onTestFinished } from 'vitest';
@@ -27,7 +27,7 @@ async function follow(oldOptions: readonly string[], copyOptions: readonly strin
   return { old, copy };
 }
 
-it("G15: a cluster's agent keeps the slot of a copy until the cutover, which has the last write", async () => {
+it("G15, G16: a cluster's agent keeps the slot of a copy until the cutover, which has the last write and rules", async () => {
   const { old, copy } = await follow([], []);
   const slot = await psql(old, SLOTS);
   // The agent drops the second of these, which shows that it has seen the first.
@@ -41,8 +41,12 @@ it("G15: a cluster's agent keeps the slot of a copy until the cutover, which has
   );
   await until('the slot is named', async () => (await copy.command('status')).stdout.includes(`${slot} keeps`));
   await psql(old, 'insert into t values (7)');
+  const rules = 'host all intern all reject\nhost all,replication all all scram-sha-256\n';
+  await writeFile(join(old.parent, 'rules.conf'), rules);
+  expectSuccess(await old.command('config', 'access', 'set', join(old.parent, 'rules.conf')));
   expectSuccess(await copy.command('cluster', 'finish-import'));
   expect([await psql(copy, 'table t'), await psql(old, SLOTS)]).toEqual(['7', 'understudy_copy_0']);
+  expect((await copy.command('config', 'access', 'get')).stdout).toBe(rules);
 });
 
 it.runIf(has('postgresql-15', 'psql'))(

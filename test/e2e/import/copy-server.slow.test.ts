@@ -11,6 +11,9 @@ import { until } from '../../support/wait.ts';
 
 const APP = { host: '127.0.0.1', user: 'app', password: PASSWORD, database: 'shop' };
 
+/** The role of the copy is no superuser, so it cannot read pg_hba.conf. */
+const PHYSICAL = ['--replicas', '1', '--provider', 'system', '--access-rules', 'none'];
+
 let unmanaged: UnmanagedCluster;
 let server: UnmanagedServer;
 let from: string;
@@ -63,7 +66,7 @@ describe('up --from postgresql://…', () => {
     const before = [...writer.acknowledged];
     const cluster = await TestCluster.prepare();
     try {
-      expectSuccess(await withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from)));
+      expectSuccess(await withPassword(() => cluster.up(...PHYSICAL, '--from', from)));
       const rows = await rowsOf({ ...APP, port: cluster.port });
       expect(rows.slice(0, before.length)).toEqual(before);
       // If the primary's agent had to create its roles, a replica that was cloned earlier would refuse its own agent.
@@ -97,7 +100,7 @@ describe('up --from postgresql://…', () => {
     await writer.start();
     const cluster = await TestCluster.prepare();
     try {
-      const up = withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from, '--follow'));
+      const up = withPassword(() => cluster.up(...PHYSICAL, '--from', from, '--follow'));
       await until('the copy follows', () => existsSync(join(cluster.data, 'run', 'following')), 60_000);
       expectSuccess(await cluster.command('cluster', 'finish-import', '--dry-run'));
       expect(await cluster.command('status')).toMatchObject({
@@ -123,7 +126,7 @@ describe('up --from postgresql://…', () => {
 
   it('can be stopped and restarted while it follows, and takes over from a server that was shut down first', async () => {
     const cluster = await TestCluster.prepare();
-    const options = ['--replicas', '1', '--provider', 'system', '--from', from, '--follow'];
+    const options = [...PHYSICAL, '--from', from, '--follow'];
     /** Starts following and returns the `up` command, which keeps running until the switch. */
     const follow = async (...more: string[]): Promise<{ readonly up: Promise<ProcessResult> }> => {
       // Remove the marker that a killed run may have left.

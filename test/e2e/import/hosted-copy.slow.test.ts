@@ -36,6 +36,9 @@ const SCHEMA = `GRANT EXECUTE ON FUNCTION pg_ls_dir(text) TO staff; REVOKE EXECU
 const UNDUMPED = `CREATE USER MAPPING FOR staff SERVER other OPTIONS (password 'hidden');
   SET ROLE postgres; CREATE EXTENSION seg`;
 
+/** A hosting service does not show its pg_hba.conf. */
+const NO_RULES = ['--access-rules', 'none'];
+
 async function query(url: string, text: string): Promise<unknown[]> {
   const client = new pg.Client(url);
   await client.connect();
@@ -97,6 +100,7 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
       /large objects of postgres/,
       /does not own: .*public.rest/,
       /create a publication \(database shop\)/,
+      /cannot read its pg_hba.conf .*`--access-rules/,
     ])
       expect(stderr).toMatch(obstacle);
     expect(existsSync(clusterPaths(cluster.data).members)).toBe(false);
@@ -111,7 +115,18 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
         // The versions of the extensions depend on the installations.
         .filter(line => line !== '' && !line.startsWith('extension citext'));
     const from = withLogin(admin, 'migrator');
-    const up = cluster.up('--replicas', '0', '--provider', 'embedded', '--postgres', '18', '--from', from, '--follow');
+    const up = cluster.up(
+      '--replicas',
+      '0',
+      '--provider',
+      'embedded',
+      '--postgres',
+      '18',
+      '--from',
+      from,
+      '--follow',
+      ...NO_RULES,
+    );
     await Promise.race([up.then(expectSuccess), until('the copy', async () => existsSync(importCutoverFile))]);
     const early = differences();
     expect(early).toEqual([
@@ -137,7 +152,14 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
     const [cluster, restored] = [await prepare(), await prepare()];
     const archive = join(restored.parent, 'archive');
     const options = ['--replicas', '0', '--provider', 'system'];
-    const outcome = await cluster.up(...options, '--from', withLogin(admin, 'copier'), '--backups-to', archive);
+    const outcome = await cluster.up(
+      ...options,
+      '--from',
+      withLogin(admin, 'copier'),
+      '--backups-to',
+      archive,
+      ...NO_RULES,
+    );
     expectSuccess(outcome);
     expect(outcome.stderr).toContain("This cluster's superuser is understudy");
     await expectRowSecurity(cluster);

@@ -69,7 +69,9 @@ describe.runIf(has('postgresql-15'))('a physical copy that follows', () => {
   beforeEach(async () => {
     cluster = await TestCluster.prepare();
     const from = `postgres://copier:${encodeURIComponent(PASSWORD)}@127.0.0.1:${server.port}/postgres`;
-    expectSuccess(await cluster.up('--replicas', '0', '--provider', 'system', '--from', from, '--follow'));
+    expectSuccess(
+      await cluster.up('--replicas', '0', '--provider', 'system', '--from', from, '--follow', '--access-rules', 'none'),
+    );
     await whenStreaming();
   });
   afterEach(async () => {

@@ -146,6 +146,24 @@ export const SERVICE_SETTINGS_TABLE = {
     scope: 'bootstrap',
     description: 'Follow that server until `understudy cluster finish-import`.',
   },
+  'restore.accessRules': {
+    type: 'accessRules',
+    default: null,
+    scope: 'bootstrap',
+    description: 'Access rules in place of that server\'s, unless `accessRules` has some. "" means none.',
+  },
+  'restore.adminHosts': {
+    type: 'names',
+    default: [],
+    scope: 'bootstrap',
+    description: 'Other machines from which the imported access rules must admit the superuser, for commands.',
+  },
+  'restore.trustOwners': {
+    type: 'boolean',
+    default: false,
+    scope: 'bootstrap',
+    description: 'A logical copy of that server may run the functions of ordinary roles as the superuser.',
+  },
   'restore.at': { type: 'text', default: 'latest', scope: 'bootstrap', description: 'Time to which it is restored.' },
   'restore.backup': { type: 'text', default: null, scope: 'bootstrap', description: 'Base backup to start from.' },
   'restore.plain': {

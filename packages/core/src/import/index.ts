@@ -1,5 +1,6 @@
 // The decisions of an import: how an existing server differs from the installation, and which settings a copy keeps.
 
+export * from './admin-access.ts';
 export { blockingResult, type CheckResult, formatNameList } from './check-result.ts';
 export * from './copy-differences.ts';
 export * from './inherited-settings.ts';

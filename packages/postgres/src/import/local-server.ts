@@ -2,7 +2,7 @@
 
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
-import { pollUntil } from '@understudy/os';
+import { pollUntil, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -12,6 +12,7 @@ import { killLeftoverServer } from '../instance/fence.ts';
 import { readLogTail } from '../instance/log-file.ts';
 import { attachToPostmaster, findPostmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { runStatements } from './logical/catalog.ts';
+import { LOAD_ROLE } from './owner-rights.ts';
 
 const START_TIMEOUT_MS = 120_000;
 
@@ -32,6 +33,26 @@ export async function stopLeftoverPostmaster(directory: string): Promise<void> {
   await killLeftoverServer(directory);
   // PostgreSQL would not start if the PID in this file belongs to a zombie or, after a reboot, to another process.
   await rm(join(directory, 'postmaster.pid'), { force: true });
+}
+
+/**
+ * Like {@link withLocalServer}, but the server admits only the import. It has the source's roles and passwords, and the
+ * access rules for them are not in force yet.
+ */
+export async function withImportServer<T>(
+  spec: ServerSpec,
+  extraSettings: readonly string[],
+  signal: AbortSignal,
+  use: (target: Endpoint, signal: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const hbaFile = join(spec.paths.memberDirectory, 'import-hba.conf');
+  const rule = `host all ${spec.credentials.superuserRole},${LOAD_ROLE} 127.0.0.1/32 scram-sha-256\n`;
+  await writeFileAtomically(spec.account, hbaFile, rule);
+  try {
+    return await withLocalServer(spec, [...extraSettings, `hba_file=${hbaFile}`], signal, use);
+  } finally {
+    await rm(hbaFile, { force: true });
+  }
 }
 
 /**

@@ -9,6 +9,9 @@ import { queryColumn, runStatements } from './logical/catalog.ts';
 /** Keeps the imported event triggers from firing on the import's own DDL. */
 export const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
 
+/** The name of the login of {@link withLoginFor}. An import uses one at a time. */
+export const LOAD_ROLE = 'understudy_load_000000000000';
+
 /** The role that loads the pg_class row `c`. Nobody can be made a member of pg_database_owner. */
 export const OWNER_SQL = `CASE WHEN c.relowner = to_regrole('pg_database_owner')
   THEN (SELECT datdba FROM pg_database WHERE datname = current_database()) ELSE c.relowner END::regrole`;
@@ -71,8 +74,9 @@ export async function withLoginFor(
   owner: string,
   use: (login: Endpoint) => Promise<void>,
 ): Promise<void> {
-  const user = `understudy_load_${randomBytes(6).toString('hex')}`;
+  const user = LOAD_ROLE;
   const password = randomBytes(24).toString('hex');
+  await dropLeftoverLogins(target);
   await runStatements(target, [
     `CREATE ROLE ${user} LOGIN PASSWORD '${createScramVerifier(password)}' IN ROLE ${owner}`,
     `ALTER ROLE ${user} ${DISABLE_TRIGGERS_SQL}`,

@@ -37,7 +37,7 @@ import { spawnPostmaster } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';
 import { listLinkedTablespaces } from '../instance/tablespaces.ts';
 import type { ImportJournal } from './journal.ts';
-import { stopLeftoverPostmaster, withLocalServer } from './local-server.ts';
+import { stopLeftoverPostmaster, withImportServer } from './local-server.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
 import { isOutage, querySource } from './logical/obstacles.ts';
 import type { ImportResult } from './result.ts';
@@ -311,7 +311,7 @@ async function prepareAsMember(
     settings: ['restore_command=false', 'hot_standby=off', ...settings],
     signal,
   });
-  return await withLocalServer(copy, settings, signal, async (target, workSignal) => {
+  return await withImportServer(copy, settings, signal, async (target, workSignal) => {
     const unlogged = await copyUnloggedData(source, target, {
       isSourceGone: cutover?.isSourceGone ?? false,
       lifted: lifted ?? null,

@@ -7,6 +7,7 @@ import { UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';
 import { IS_DUMPED_SQL } from './copy-relations.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL, USER_TABLES_SQL } from './logical/catalog.ts';
 import { FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER } from './logical/subscription.ts';
+import { SUPERUSER_CALLS_SQL } from './superuser-calls.ts';
 
 const LOGIN_TIMEOUT_MS = 10_000;
 
@@ -78,6 +79,20 @@ const UNTRUSTED_CALLS_CHECK: DatabaseCheck = {
   advice: `Copy into PostgreSQL ${FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER} or later, or without --follow.`,
 };
 
+const SUPERUSER_CALLS_CHECK: DatabaseCheck = {
+  sql: SUPERUSER_CALLS_SQL,
+  problem: 'The restore would run these functions as the superuser, so an ordinary role could become one:',
+  advice:
+    'Change those definitions, or add --trust-owners (`restore.trustOwners`) if you trust the owners of the functions.',
+};
+
+interface LogicalCopyOptions {
+  readonly followsSource: boolean;
+  readonly targetMajor: number;
+  /** True if the restore may run the functions of ordinary roles as the superuser. */
+  readonly trustsOwners?: boolean | undefined;
+}
+
 /** Returns the obstacles to a physical copy, each with its advice. Throws the errors of withConnection. */
 export function findPhysicalCopyObstacles(source: Endpoint, followsSource: boolean): Promise<readonly CheckResult[]> {
   // One WAL sender each holds a slot, sends the files and sends the WAL.
@@ -87,11 +102,12 @@ export function findPhysicalCopyObstacles(source: Endpoint, followsSource: boole
 /** Returns the obstacles to a logical copy, each with its advice. Throws the errors of withConnection. */
 export async function findLogicalCopyObstacles(
   source: Endpoint,
-  { followsSource, targetMajor }: { readonly followsSource: boolean; readonly targetMajor: number },
+  { followsSource, targetMajor, trustsOwners }: LogicalCopyOptions,
 ): Promise<readonly CheckResult[]> {
   const checks = [
     ...READ_CHECKS,
     WRAPPER_OWNER_CHECK,
+    ...(trustsOwners ? [] : [SUPERUSER_CALLS_CHECK]),
     ...(followsSource ? FOLLOW_CHECKS : []),
     ...(followsSource && targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER ? [UNTRUSTED_CALLS_CHECK] : []),
   ];

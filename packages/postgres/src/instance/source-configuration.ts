@@ -10,29 +10,26 @@ import {
   readCurrentSettings,
   readVisibleResultSettings,
 } from '../config/current-settings.ts';
-import { extractAccessRules } from '../config/extract-access-rules.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { validateSettings } from '../config/validate.ts';
+import { readSourceAccessRules } from './source-access-rules.ts';
 import { preferSuperuser } from './standby-source.ts';
 
 const OPTIONS = { timeoutMs: 5000 };
-const HBA_SQL =
-  "SELECT pg_catalog.encode(pg_catalog.pg_read_binary_file(pg_catalog.current_setting('hba_file')), 'hex') AS hba";
 
 /** `streaming` has the replication login, which sees only some settings. Throws connection errors. */
 export async function readSourceConfiguration(spec: ServerSpec, streaming: Endpoint): Promise<SourceConfiguration> {
   const complete = await withConnection(preferSuperuser(streaming, spec.credentials), OPTIONS, async connection => {
     const role = await connection.queryRow('SHOW is_superuser');
     if (role['is_superuser'] !== 'on') return null;
-    const file = await connection.queryRow<'hba'>(HBA_SQL);
-    const hba = Buffer.from(file.hba, 'hex').toString();
-    return { hba, settings: await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL) };
+    const access = await readSourceAccessRules(connection);
+    return { access, settings: await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL) };
   });
   const settings =
     complete?.settings ??
     (await withConnection({ ...streaming, keepsSessionDefaults: true }, OPTIONS, readVisibleResultSettings));
   return {
-    ...(complete ? extractAccessRules(complete.hba) : { accessProblem: 'no superuser can log in there to read them' }),
+    ...(complete?.access ?? { accessProblem: 'no superuser can log in there to read them' }),
     settings: await selectUsableSettings(spec, settings),
     resultSettings: digestResultSettings(settings),
     isPartial: complete === null,

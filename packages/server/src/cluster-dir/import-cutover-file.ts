@@ -13,6 +13,8 @@ export interface ImportCutoverRequest {
   readonly isDryRun: boolean;
   /** The databases and tables (`database.schema.table`) whose writes do not refuse the cutover. */
   readonly ignored?: readonly string[];
+  /** The rules that take the place of the source's. An empty text means none. */
+  readonly accessRules?: string | null;
 }
 
 export interface ImportCutoverAnswer {
@@ -32,6 +34,7 @@ const requestPath = ({ importCutoverFile }: ImportCutoverPaths, { command, isDry
   `${importCutoverFile}.${command}${isDryRun ? '.dry-run' : ''}`;
 
 const ignoredPath = ({ importCutoverFile }: ImportCutoverPaths): string => `${importCutoverFile}.ignored`;
+const rulesPath = ({ importCutoverFile }: ImportCutoverPaths): string => `${importCutoverFile}.rules`;
 
 /** Returns the request that awaits its answer, or null. */
 export function readImportCutoverRequest(paths: ImportCutoverPaths): ImportCutoverRequest | null {
@@ -39,7 +42,8 @@ export function readImportCutoverRequest(paths: ImportCutoverPaths): ImportCutov
   const request = REQUESTS.find(each => existsSync(requestPath(paths, each)));
   if (request === undefined) return null;
   const text = existsSync(ignoredPath(paths)) ? readFileSync(ignoredPath(paths), 'utf8') : '';
-  return { ...request, ignored: text.split('\0').filter(name => name !== '') };
+  const accessRules = existsSync(rulesPath(paths)) ? readFileSync(rulesPath(paths), 'utf8') : null;
+  return { ...request, accessRules, ignored: text.split('\0').filter(name => name !== '') };
 }
 
 /** The write is atomic, because `understudy cluster finish-import` polls the file. */
@@ -59,12 +63,14 @@ export function readImportCutoverFile({ importCutoverFile }: ImportCutoverPaths)
 
 export function requestImportCutover(paths: ImportCutoverPaths, request: ImportCutoverRequest): void {
   writeFileSync(ignoredPath(paths), (request.ignored ?? []).join('\0'), { mode: 0o600 });
+  if (typeof request.accessRules === 'string') writeFileSync(rulesPath(paths), request.accessRules, { mode: 0o600 });
+  else rmSync(rulesPath(paths), { force: true });
   renameSync(paths.importCutoverFile, requestPath(paths, request));
 }
 
 /** Removes the cutover file under all its names. Called once the import has stopped replicating. */
 export function removeImportCutoverFiles(paths: ImportCutoverPaths): void {
   rmSync(paths.importCutoverFile, { force: true });
-  rmSync(ignoredPath(paths), { force: true });
+  for (const path of [ignoredPath(paths), rulesPath(paths)]) rmSync(path, { force: true });
   for (const request of REQUESTS) rmSync(requestPath(paths, request), { force: true });
 }

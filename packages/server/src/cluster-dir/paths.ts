@@ -46,6 +46,8 @@ export interface ClusterPaths {
   readonly importRecord: string;
   /** Lists the roles, rights and objects in which a logical import differs from its source server. */
   readonly importDifferences: string;
+  /** The access rules that an import's source server had when the copy began, if they have changed since. */
+  readonly importEarlierRules: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
   /** Exists while the members' data is being swapped for restored data (see swap.ts). */
@@ -86,6 +88,7 @@ export function clusterPaths(root: string): ClusterPaths {
     importRecord: join(root, 'run', 'import-record'),
     importAccess: join(root, 'run', 'import-access.json'),
     importDifferences: join(root, 'import-differences.txt'),
+    importEarlierRules: join(root, 'import-earlier-rules.conf'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),
     restartRequest: join(root, 'run', 'start-again'),

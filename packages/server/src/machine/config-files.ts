@@ -37,7 +37,14 @@ export interface ClusterLayout {
   /** The archive or the running server from which the new cluster gets its data. Absent if the cluster starts empty. */
   readonly restore?:
     | { readonly from: string; readonly at: string; readonly backup?: string; readonly plain?: true }
-    | { readonly from: string; readonly passwordFile: string; readonly follow: boolean };
+    | {
+        readonly from: string;
+        readonly passwordFile: string;
+        readonly follow: boolean;
+        readonly adminHosts?: readonly string[];
+        readonly accessRules?: string;
+        readonly trustOwners?: true;
+      };
 }
 
 /**

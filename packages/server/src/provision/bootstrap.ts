@@ -36,7 +36,7 @@ import { importIntoMember } from './import-member.ts';
 import { buildMemberSpec, withMemberUpserted } from './membership.ts';
 import type { BootstrapPlan } from './open-store.ts';
 import { formatDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
-import { withRestoredConfiguration } from './restored-configuration.ts';
+import { withFirstAccessRules, withRestoredConfiguration } from './restored-configuration.ts';
 import { initialStandbyClusterState } from './standby-source.ts';
 
 interface MemberResources extends PostgresInstallation {
@@ -103,7 +103,11 @@ export async function planBootstrap(
     const restored = restore && (await restoreData(config, restore, resources, onProgress, signal));
     const state = withMemberUpserted(
       {
-        ...withRestoredConfiguration(empty, restored?.configuration, config),
+        ...withRestoredConfiguration(
+          withFirstAccessRules(empty, restored?.importedRules ?? null),
+          restored?.configuration,
+          config,
+        ),
         creation,
         systemId: restored?.systemId ?? null,
         ...(restore && !isConnectionUrl(restore.from) && { collations: {} }),
@@ -120,9 +124,9 @@ export async function planBootstrap(
 }
 
 /**
- * Restores the member's data directory from the archive or the running server, and returns its system identifier and
- * an archive's configuration. Throws `restore-into-existing`, `archive-unusable`, `archive-foreign`,
- * `backup-version` or `moment-unreachable`.
+ * Restores the member's data directory from the archive or the running server, and returns its system identifier, and
+ * an archive's configuration or a server's access rules. Throws `restore-into-existing`, `archive-unusable`,
+ * `archive-foreign`, `backup-version` or `moment-unreachable`.
  */
 async function restoreData(
   config: ServiceSettings,
@@ -130,7 +134,11 @@ async function restoreData(
   { paths, agent, provider, account }: MemberResources,
   onProgress: (activity: string) => void,
   signal: AbortSignal,
-): Promise<{ readonly systemId: string; readonly configuration: RestoredConfiguration | null }> {
+): Promise<{
+  readonly systemId: string;
+  readonly configuration: RestoredConfiguration | null;
+  readonly importedRules: string | null;
+}> {
   await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, config.settings), getMemberForm(config));
   const keyFile = config.settings.restore.plain ? null : resolveKeyFile(undefined, config.settings.backups.keyFile);
   const origin = isConnectionUrl(from)
@@ -153,12 +161,13 @@ async function restoreData(
     if (state !== 'progress') onProgress(message.replace(/\.$/, ''));
   };
   let configuration: RestoredConfiguration | null = null;
+  let importedRules: string | null = null;
   if (origin?.kind === 'archive') {
     const spec = await prepareSpec();
     await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
     configuration = (await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal }))!
       .configuration;
     onProgress(`the superuser ${spec.credentials.superuserRole} now has the password in ${config.secretsPath}`);
-  } else await importIntoMember(config, from, prepareSpec, { progress, paths, signal });
-  return { systemId: (await readControlFile(dataDirectory)).systemId, configuration };
+  } else importedRules = await importIntoMember(config, from, prepareSpec, { progress, paths, signal });
+  return { systemId: (await readControlFile(dataDirectory)).systemId, configuration, importedRules };
 }

@@ -23,6 +23,7 @@ import {
 } from '@understudy/postgres/external';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { UnfitInstallationError } from './binaries.ts';
+import { type ImportAccessOptions, ImportedRules } from './import-access-rules.ts';
 
 /** How often progress is reported during a long step, so that the waiting command sees activity. */
 const PROGRESS_INTERVAL_MS = 10_000;
@@ -59,10 +60,18 @@ const WILDCARD_STANDBY_OBSTACLE = blockingResult(
 
 const isObstacle = ({ level }: CheckResult): boolean => level === 'stop';
 
-interface ImportPlanOptions {
+/** What the operator has chosen for an import. */
+export interface ImportChoices {
+  /** True if the copy replicates from its source until `understudy cluster finish-import`. */
+  readonly followsSource: boolean;
+  /** True if a logical copy may run the functions of ordinary roles as the superuser. */
+  readonly trustsOwners?: boolean | undefined;
+  readonly access: ImportAccessOptions;
+}
+
+interface ImportPlanOptions extends ImportChoices {
   /** True if a physical copy continues. It has its slot already, and its server may still use a WAL sender. */
   readonly resumesCopy?: boolean;
-  readonly followsSource: boolean;
   readonly progress: ProgressListener;
   readonly signal?: AbortSignal;
 }
@@ -70,13 +79,13 @@ interface ImportPlanOptions {
 /**
  * Chooses a physical copy if the role may take one and this installation reads the source's files correctly, and a
  * logical copy otherwise. Changes nothing. Throws `server-uncopyable` with all obstacles if neither would give the
- * same database.
+ * same database and access rules, and `bad-access-rules`.
  */
 export async function planImport(
   server: ImportSource,
   { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
   operatorSettings: PostgresSettings,
-  { followsSource, resumesCopy, progress, signal }: ImportPlanOptions,
+  { followsSource, trustsOwners, access, resumesCopy, progress, signal }: ImportPlanOptions,
 ): Promise<ImportPlan> {
   const { endpoint, major, displayAddress } = server;
   const versionMismatchText = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
@@ -85,6 +94,9 @@ export async function planImport(
       server: displayAddress,
       why: `${versionMismatchText}. Leave out --postgres, or name the programs with --bin-dir`,
     });
+  const rules = new ImportedRules(server, access);
+  await withImportErrors(displayAddress, () => rules.refresh());
+  const accessObstacles = rules.findObstacles();
   const baseBackupError =
     major < provider.version.major
       ? versionMismatchText
@@ -103,13 +115,14 @@ export async function planImport(
   const findings = isPhysical ? physical : logical;
   const obstacles = [
     ...findings.filter(isObstacle),
+    ...accessObstacles,
     ...(followsSource && server.hasWildcardSynchronousStandby ? [WILDCARD_STANDBY_OBSTACLE] : []),
     ...(resumesCopy
       ? []
       : await withImportErrors(displayAddress, () =>
           isPhysical
             ? findPhysicalCopyObstacles(endpoint, followsSource)
-            : findLogicalCopyObstacles(endpoint, { followsSource, targetMajor: provider.version.major }),
+            : findLogicalCopyObstacles(endpoint, { followsSource, trustsOwners, targetMajor: provider.version.major }),
         )),
   ];
   let logicalCopy: ImportPlan['logicalCopy'] = null;

@@ -14,6 +14,7 @@ import { describeTakenPort } from '../cluster-dir/ports.ts';
 import { readReferencedFile } from '../settings/file.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
+import type { ImportAccessOptions } from './import-access-rules.ts';
 import { inspectImportSource, planImport } from './import-checks.ts';
 import { findResumableCopy } from './import-cleanup.ts';
 import { recallImport } from './import-record.ts';
@@ -24,19 +25,21 @@ const FIRST_RETRY_MS = 2000;
 const MAX_BACKOFF_MS = 60_000;
 
 /**
- * Fills the member's data directory from the server at `url`. `prepareSpec` clears what an earlier attempt has left.
- * After a failure, `status` names the reason, and the member tries again. Throws only if the signal is aborted.
+ * Fills the member's data directory from the server at `url`, and returns the cluster's access rules. `prepareSpec`
+ * clears what an earlier attempt has left. After a failure, `status` names the reason, and the member tries again.
+ * Throws only if the signal is aborted.
  */
 export async function importIntoMember(
   config: ServiceSettings,
   url: string,
   prepareSpec: () => Promise<ServerSpec>,
   context: ImportContext & { readonly signal: AbortSignal },
-): Promise<void> {
+): Promise<string | null> {
   const { paths, progress, signal } = context;
   const warn = (message: string): void => progress({ kind: 'step', step: 'restore', state: 'warning', message });
   const { settings } = config;
-  const { passwordFile, follow: followsSource } = settings.restore;
+  const { passwordFile, follow: followsSource, trustOwners: trustsOwners } = settings.restore;
+  const choices = { followsSource, trustsOwners, access: toAccessOptions(config) };
   const recordInterruption = (obstacle: string): void =>
     writeImportStatus(paths, {
       ...(readImportStatus(paths) ?? createImportStatus(url)),
@@ -45,7 +48,7 @@ export async function importIntoMember(
       lagBytes: null,
       obstacle,
     });
-  const attempt = async (): Promise<void> => {
+  const attempt = async (): Promise<string | null> => {
     const password = passwordFile && { PGPASSWORD: (await readReferencedFile(passwordFile)).replace(/\n$/, '') };
     const locations = { env: { ...process.env, ...password }, cwd: dirname(config.configPath) };
     const endpoint = await resolveServerUrl(url, locations, warn, 'init');
@@ -60,16 +63,16 @@ export async function importIntoMember(
       });
     const resumesCopy = (await findResumableCopy(paths)) !== null;
     const plan =
-      recalled?.plan ?? (await planImport(server, spec, settings.postgres, { ...context, followsSource, resumesCopy }));
+      recalled?.plan ?? (await planImport(server, spec, settings.postgres, { ...context, ...choices, resumesCopy }));
     if (!resumesCopy) await requireDiskSpace(paths.root, 1, server.bytes);
     // A logical copy runs on the member's port.
     const addresses = plan.logicalCopy
       ? []
       : ['127.0.0.1', settings.host].map(host => ({ host, port: settings.memberPort }));
     const { major } = spec.provider.version;
-    await importExternalServer(spec, server, plan, {
+    return await importExternalServer(spec, server, plan, {
       ...context,
-      followsSource,
+      ...choices,
       findStartObstacle: () => requireMembers(config, major).then(() => describeTakenPort(addresses)),
       probeOtherMembers: needs => probeOtherMembers(config, major, needs, signal),
     });
@@ -88,6 +91,17 @@ export async function importIntoMember(
       signal.throwIfAborted();
     }
   }
+}
+
+function toAccessOptions({ settings, machineTls, statefulSets }: ServiceSettings): ImportAccessOptions {
+  const { accessRules, restore, host } = settings;
+  return {
+    declared: accessRules === false ? null : accessRules,
+    given: restore.accessRules === false ? null : restore.accessRules,
+    // A pod gets another address whenever it is replaced.
+    adminHosts: statefulSets ? 'all' : [host, ...restore.adminHosts],
+    canRoutersLogInWithoutPassword: machineTls !== null,
+  };
 }
 
 /** Returns the names of all members. Throws an Error with the reason if the cluster could not be created now. */

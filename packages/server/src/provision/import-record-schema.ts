@@ -13,6 +13,7 @@ import type {
   SourceSubscription,
 } from '@understudy/postgres/external';
 import * as z from 'zod';
+import type { ImportedRulesState } from './import-access-rules.ts';
 import type { ImportPlan, ImportSource } from './import-checks.ts';
 import type { SourceKnowledge } from './import-inspector.ts';
 
@@ -25,6 +26,8 @@ export interface ImportRecord {
   readonly tls: NonNullable<Endpoint['tls']> | null;
   readonly plan: ImportPlan;
   readonly knowledge: SourceKnowledge;
+  /** Absent in the record of a release whose imports brought no access rules. */
+  readonly rules?: ImportedRulesState | undefined;
   /** A regular expression for the names of the copy's slots. */
   readonly pattern: string;
   readonly access: WriteAccess;
@@ -172,6 +175,9 @@ const logicalProgress = objectOf<LogicalImportProgress>({
 });
 
 const sourceSubscriptions = z.array(objectOf<SourceSubscription>({ database: text, name: text, isEnabled: flag }));
+const sourceRules = z
+  .looseObject({ accessRules: text.nullable().optional(), accessProblem: text.optional() })
+  .optional();
 const tlsFile = text.nullable();
 
 /** Returns the schema of the record of a logical or a physical copy, which differ in their progress. */
@@ -203,6 +209,11 @@ export const getImportRecordSchema = (isLogical: boolean): z.ZodType<ImportRecor
       source,
       seenAtMs: z.looseObject({ databases: number, settings: number, values: number }),
     }),
+    rules: objectOf<ImportedRulesState>({
+      first: sourceRules,
+      last: sourceRules,
+      chosen: text.nullable().optional(),
+    }).optional(),
     pattern: text,
     access,
     subscriptions: sourceSubscriptions,

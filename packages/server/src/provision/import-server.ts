@@ -43,7 +43,14 @@ import {
 } from '../cluster-dir/import-status.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
-import { formatFinding, type ImportPlan, type ImportSource, withImportErrors } from './import-checks.ts';
+import { ImportedRules } from './import-access-rules.ts';
+import {
+  formatFinding,
+  type ImportChoices,
+  type ImportPlan,
+  type ImportSource,
+  withImportErrors,
+} from './import-checks.ts';
 import { recordImportSlots, releaseImportSlots } from './import-cleanup.ts';
 import { type ProbeOtherMembers, SourceInspector } from './import-inspector.ts';
 import { createImportRecordWriter, readImportRecord } from './import-record.ts';
@@ -115,16 +122,16 @@ class ImportReporter {
 }
 
 /**
- * Creates the member's data directory by copying the external server. After an error, a copy that has followed
- * stays with its slot, and the next call continues it; see `abandonImport`. Throws `server-uncopyable`, or the abort
- * reason if the signal is aborted.
+ * Creates the member's data directory by copying the external server, and returns the cluster's access rules. After an
+ * error, a copy that has followed stays with its slot, and the next call continues it; see `abandonImport`. Throws
+ * `server-uncopyable`, `bad-access-rules`, or the abort reason if the signal is aborted.
  */
 export async function importExternalServer(
   spec: ServerSpec,
   server: ImportSource,
   plan: ImportPlan,
-  context: ImportContext & { readonly followsSource: boolean },
-): Promise<void> {
+  context: ImportContext & ImportChoices,
+): Promise<string | null> {
   const { endpoint, displayAddress } = server;
   const { logicalCopy, inspection } = plan;
   const { paths, followsSource, signal = new AbortController().signal } = context;
@@ -141,10 +148,12 @@ export async function importExternalServer(
   if (saved !== null && saved.major !== major) throw refuse(`it needs PostgreSQL ${saved.major}`);
   const handover = new SubscriptionHandover(endpoint, saved?.disabled);
   const writeRecord = createImportRecordWriter(paths);
+  const { superuserRole } = spec.credentials;
+  const rules = new ImportedRules({ ...server, superuserRole }, context.access, saved?.rules);
   let record = saved;
   const updateRecord = async (change: Partial<ImportRecord>): Promise<void> => {
     if (record === null) return;
-    record = { ...record, knowledge: inspector.knowledge, ...change };
+    record = { ...record, knowledge: inspector.knowledge, rules: rules.state, ...change };
     await writeRecord(record);
   };
   const isDecided = (): boolean => record !== null && record.decidedAtMs !== null;
@@ -179,9 +188,19 @@ export async function importExternalServer(
     writeImportCutoverFile(paths, { server: displayAddress, why, needsConfirmation });
     accepted = null;
   };
+  const listDatabases = (): readonly string[] => [
+    'postgres',
+    ...inspector.knowledge.source.databases.map(({ name }) => name),
+  ];
   const findRefusal = async (request: ImportCutoverRequest): Promise<string | null> => {
     const obstacle = await context.findStartObstacle?.();
-    return obstacle ? `cannot be taken over yet, because ${obstacle}` : await inspector.check(request);
+    if (obstacle) return `cannot be taken over yet, because ${obstacle}`;
+    const atCutover = { given: request.accessRules ?? null, earlierRulesFile: paths.importEarlierRules };
+    // Both wait for a source that does not answer, so one after the other would double the pause.
+    const choosing = rules.choose(listDatabases(), onNote, atCutover);
+    const checking = inspector.check(request);
+    await Promise.allSettled([choosing, checking]);
+    return (await checking) ?? (await choosing);
   };
   const checkRequest = async (request: ImportCutoverRequest): Promise<void> => {
     accepted = 'checking';
@@ -282,7 +301,6 @@ export async function importExternalServer(
     });
   };
   for (const finding of plan.findings) onNote(formatFinding(finding));
-  const { superuserRole } = spec.credentials;
   if (superuserRole !== DEFAULT_SUPERUSER)
     onNote(
       `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
@@ -297,14 +315,23 @@ export async function importExternalServer(
     for (; !ended.signal.aborted; await sleep(SLOT_INTERVAL_MS, ended.signal)) {
       const slots = followsSource && !isDecided() ? await listImportSlots(endpoint, pattern).catch(() => null) : null;
       if (!ended.signal.aborted) reporter.update(slots ? { slots, slotsAtMs: Date.now() } : {});
-      if (slots) await succeeds(inspector.followSettings());
-      const hasNews = !isDeepStrictEqual(record?.knowledge.source, inspector.knowledge.source);
+      if (slots) await succeeds(inspector.followSettings().then(() => rules.refresh()));
+      const hasNews = !isDeepStrictEqual(
+        [record?.knowledge.source, record?.rules],
+        [inspector.knowledge.source, rules.state],
+      );
       if (hasNews && !ended.signal.aborted) await succeeds(updateRecord({}));
     }
   };
   void reportPeriodically();
   try {
     if (!isDecided()) await undoHandover();
+    // A copy that follows goes on, because its cutover chooses the rules again, and can be given some.
+    if (saved === null || (isDecided() && rules.state.chosen === undefined)) {
+      await succeeds(rules.refresh());
+      const refusal = await rules.choose(listDatabases(), onNote);
+      if (refusal) throw new UnderstudyError('server-uncopyable', { server: displayAddress, why: `it ${refusal}` });
+    }
     let subscriptions =
       saved?.subscriptions ?? (await withImportErrors(displayAddress, () => listSubscriptions(endpoint)));
     // An import may continue or start again after the operator has stopped the writers.
@@ -341,6 +368,7 @@ export async function importExternalServer(
         `Warning: this cluster has inherited what keeps applications from writing to the old server. To undo that here: ${barriers.join('; ')}`,
       );
     reporter.enter('finished', { state: 'done', message: 'the import is finished' });
+    return rules.state.chosen!;
   } catch (error) {
     if (!isDecided()) await undoHandover();
     if (record === null && !(await hasStandby())) await releaseImportSlots(paths, onNote);

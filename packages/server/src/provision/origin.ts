@@ -31,7 +31,7 @@ import type { Endpoint } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
-import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
+import { type ImportChoices, type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
 import { type ImportContext, importExternalServer } from './import-server.ts';
 import { listConfigurationWarnings, NOT_RESTORED_NOTE } from './restored-configuration.ts';
 
@@ -45,11 +45,8 @@ const PROGRESS_INTERVAL_MS = 5000;
 
 /** Where a new cluster's initial data comes from. */
 export type DataOrigin =
-  /**
-   * A running external server. Its data is copied once. With `followsSource`, the data is instead replicated until
-   * `understudy cluster finish-import` is run.
-   */
-  | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly followsSource: boolean }
+  /** A running external server. */
+  | (ImportChoices & { readonly kind: 'server'; readonly endpoint: Endpoint })
   /** A recovery target in an archive. `from` is the archive's location: a directory or `s3://bucket/prefix`. */
   | {
       readonly kind: 'archive';
@@ -65,12 +62,7 @@ export type DataOrigin =
 /** An origin that has been validated, before anything is created. */
 export type ResolvedDataOrigin =
   /** `importPlan` is added once the binaries are known, which depend on the server's version. */
-  | {
-      readonly kind: 'server';
-      readonly server: ImportSource;
-      readonly followsSource: boolean;
-      readonly importPlan?: ImportPlan;
-    }
+  | (ImportChoices & { readonly kind: 'server'; readonly server: ImportSource; readonly importPlan?: ImportPlan })
   | {
       readonly kind: 'archive';
       readonly archive: Archive;
@@ -175,6 +167,8 @@ export function formatDataOrigin(origin: ResolvedDataOrigin): string {
 export interface RestoreContext extends ImportContext {
   /** The lowest timeline ID that the server may be promoted to after a restore from an archive. Null means no limit. */
   readonly minTimeline: number | null;
+  /** Gets the access rules for the copy of a server. Those of an archive are part of the result. */
+  readonly onImportedRules?: (text: string | null) => void;
 }
 
 /**
@@ -188,10 +182,8 @@ export async function restoreFromOrigin(
 ): Promise<RecoveryStopPoint | null> {
   const { progress, minTimeline, signal } = context;
   if (origin.kind === 'server') {
-    await importExternalServer(spec, origin.server, origin.importPlan!, {
-      ...context,
-      followsSource: origin.followsSource,
-    });
+    const rules = await importExternalServer(spec, origin.server, origin.importPlan!, { ...context, ...origin });
+    context.onImportedRules?.(rules);
     return null;
   }
   const { archive, target, plan, purpose } = origin;

@@ -72,7 +72,7 @@ import {
   restoreFromOrigin,
 } from './origin.ts';
 import { removeStagedRestore } from './restore.ts';
-import { withRestoredConfiguration } from './restored-configuration.ts';
+import { withFirstAccessRules, withRestoredConfiguration } from './restored-configuration.ts';
 import { restoreApplicationLogin } from './restored-login.ts';
 import {
   initialStandbyClusterState,
@@ -148,7 +148,7 @@ export async function prepareNewOrExistingCluster(
     const { settings } = withoutUnsupportedSettings(loadedSettings, omittedSettings);
     await requireValidPostgresSettings(candidate, settings, loadedSettings.configPath);
     if (inspectedOrigin?.kind !== 'server' || recalled !== null) return;
-    const importOptions = { ...options, followsSource: inspectedOrigin.followsSource, resumesCopy };
+    const importOptions = { ...options, ...inspectedOrigin, resumesCopy };
     const importPlan = await planImport(inspectedOrigin.server, candidate, effectiveSettings.postgres, importOptions);
     resolvedOrigin = { ...inspectedOrigin, importPlan };
   });
@@ -344,9 +344,11 @@ async function createOrResumeCluster(
       throw error;
     }
   }
+  let importedRules: string | null = null;
+  const onImportedRules = (text: string | null): void => void (importedRules = text);
   const recoveryOutcome =
     origin &&
-    (await restoreFromOrigin(spec, origin, context).catch(async (error: unknown) => {
+    (await restoreFromOrigin(spec, origin, { ...context, onImportedRules }).catch(async (error: unknown) => {
       // Ctrl-C gives the copy up. SIGTERM also comes with a reboot, after which the copy can continue.
       if (signal?.reason?.signal === 'SIGINT') await abandonImport(paths, warn);
       else if (await findResumableCopy(paths))
@@ -378,7 +380,11 @@ async function createOrResumeCluster(
           wallMs: Date.now(),
         })
       : withRestoredConfiguration(
-          { ...state, systemId, ...(origin?.kind === 'archive' && { collations: {} }) },
+          {
+            ...withFirstAccessRules(state, importedRules),
+            systemId,
+            ...(origin?.kind === 'archive' && { collations: {} }),
+          },
           recoveryOutcome?.configuration,
           loadedSettings,
         ),

@@ -1,4 +1,4 @@
-// Gives a cluster that is made from an archive the access rules and settings of the restored moment.
+// Gives a new cluster the access rules of its data, and one from an archive also the settings of the restored moment.
 
 import type { RestoredConfiguration } from '@understudy/archive';
 import { type ClusterState, formatSettingValue, getSetting, updateRequiredFeatures } from '@understudy/core/cluster';
@@ -8,6 +8,13 @@ import { configureDurability, toDurabilityKeys } from '../settings/shared.ts';
 
 /** These name members of the original. */
 const MEMBER_SETTING = 'routing.roleReplicas';
+
+/** Returns a new cluster's first state with these access rules, which are thus in force before any client. */
+export function withFirstAccessRules(state: ClusterState, text: string | null): ClusterState {
+  if (text === null) return state;
+  const requiredFeatures = updateRequiredFeatures(state.requiredFeatures, 'access-rules', true);
+  return { ...state, access: { version: 1, text }, requiredFeatures };
+}
 
 /**
  * Returns a new cluster's first state with the restored configuration. As in the original, a value of `config set`
@@ -25,14 +32,17 @@ export function withRestoredConfiguration(
   if (statefulSets && record)
     for (const [key, value] of Object.entries(toDurabilityKeys(record.durability)))
       if (!sources.has(key) && value !== getSetting(settings, key)) values[key] ??= formatSettingValue(value);
-  const features = updateRequiredFeatures(state.requiredFeatures, 'access-rules', accessRules !== null);
+  const withRules = withFirstAccessRules(state, accessRules);
   const next: ClusterState = {
-    ...state,
-    ...(accessRules !== null && { access: { version: 1, text: accessRules } }),
+    ...withRules,
     postgres: { version: 1, values: postgres },
     settings: { version: 1, values, adopted: record?.adoptedSettings ?? {} },
     durability: record?.durability ?? state.durability,
-    requiredFeatures: updateRequiredFeatures(features, 'shared-settings', Object.keys(values).length > 0),
+    requiredFeatures: updateRequiredFeatures(
+      withRules.requiredFeatures,
+      'shared-settings',
+      Object.keys(values).length > 0,
+    ),
   };
   return { ...next, durability: configureDurability(next, settings, sources.keys()) };
 }

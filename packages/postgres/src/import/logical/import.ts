@@ -24,7 +24,7 @@ import { supportsLz4 } from '../../inspection/installation-support.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { IS_UNREADABLE_SQL } from '../copy-relations.ts';
 import type { ImportJournal } from '../journal.ts';
-import { stopLeftoverPostmaster, withLocalServer } from '../local-server.ts';
+import { stopLeftoverPostmaster, withImportServer } from '../local-server.ts';
 import { dropLeftoverLogins } from '../owner-rights.ts';
 import type { ImportResult } from '../result.ts';
 import { importSlotName } from '../source-slots.ts';
@@ -142,7 +142,7 @@ export async function runLogicalImport(
       await writeFileAtomically(account, join(paths.dataDirectory, 'recovery.signal'), '');
     const journal = options.journal && { saved, save };
     await writeInheritedSettingsFile(account, paths.dataDirectory, options.getInheritedSettings());
-    const result = await withLocalServer(spec, settings, signal, async (endpoint, workSignal) => {
+    const result = await withImportServer(spec, settings, signal, async (endpoint, workSignal) => {
       // The import replaces the database `postgres`, so it must not be connected to it.
       const target = { ...endpoint, database: AGENT_DATABASE };
       const programs = new DumpProgramRunner(options.pgDumpDirectory, workSignal);

@@ -4,14 +4,20 @@ import { resolve } from 'node:path';
 import { formatRecoveryTargetTime } from '@understudy/core/archive';
 import { ALONE_UNTIL_FIRST_REPLICA, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isConnectionUrl } from '@understudy/core/routing';
+import { parseAccessRules } from '@understudy/postgres/config';
 import { UNQUOTED_ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../machine/config-files.ts';
 import { generateMachineDirectories, readSavedClusterLayout } from '../../machine/prepare-machines.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import {
+  type ImportCliOptions,
+  readAccessRulesOption,
+  requireServerForImportOptions,
+} from '../options/import-options.ts';
 import { resolveInitSource } from '../options/init-source.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 
-export interface InitOptions extends CommonCliOptions {
+export interface InitOptions extends CommonCliOptions, ImportCliOptions {
   readonly machines?: string;
   readonly etcd?: string;
   readonly members?: string;
@@ -22,11 +28,9 @@ export interface InitOptions extends CommonCliOptions {
   readonly provider?: string;
   readonly superuser?: string;
   readonly postgres?: string;
-  readonly follow?: boolean;
   readonly renew?: boolean;
   readonly rotate?: boolean;
   readonly rotateAll?: boolean;
-  readonly from?: string;
   readonly fromPlain?: boolean;
   readonly at?: string;
   readonly backup?: string;
@@ -49,7 +53,10 @@ const NO_BACKUPS_NOTICE =
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
   const mode = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
-  const { from = '', follow = false } = options;
+  const { from = '', follow = false, trustOwners } = options;
+  requireServerForImportOptions(options, 'init');
+  const accessRules = await readAccessRulesOption(options.accessRules, context.cwd, 'init');
+  if (accessRules) parseAccessRules(accessRules);
   const base = {
     ...parseLayout(options, readSavedClusterLayout(directory)),
     ...parseRestoreOptions(options, context.cwd),
@@ -58,7 +65,13 @@ export async function run(context: CommandContext, options: InitOptions): Promis
     ? await resolveInitSource(from, context, base.postgresMajor !== undefined)
     : null;
   const postgresMajor = base.postgresMajor ?? source?.server?.major;
-  const layout = { ...base, postgresMajor, ...(source && { restore: { ...source.restore, follow } }) };
+  const choices = {
+    follow,
+    adminHosts: [...new Set([...base.members, ...base.proxies])],
+    ...(accessRules !== null && { accessRules }),
+    ...(trustOwners && { trustOwners }),
+  };
+  const layout = { ...base, postgresMajor, ...(source && { restore: { ...source.restore, ...choices } }) };
   const superuser = options.superuser ?? source?.server?.superuserRole;
   const { addresses, editedFiles } = await generateMachineDirectories(
     directory,
@@ -92,11 +105,10 @@ export async function run(context: CommandContext, options: InitOptions): Promis
  * relative or local time is converted to an absolute time now, using this machine's time zone.
  */
 function parseRestoreOptions(
-  { from, fromPlain, at, backup, follow }: InitOptions,
+  { from, fromPlain, at, backup }: InitOptions,
   cwd: string,
 ): Pick<ClusterLayout, 'restore'> {
   const isServer = isConnectionUrl(from ?? '');
-  if (follow && !isServer) throwBadOption('--follow', 'needs --from with the URL of a running server');
   if (fromPlain && (from === undefined || isServer)) throwBadOption('--from-plain', 'needs --from with an archive');
   if (from === undefined || isServer)
     return (at ?? backup) === undefined

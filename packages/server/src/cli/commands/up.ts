@@ -6,11 +6,14 @@ import { isConnectionUrl, parseConnectionUrl } from '@understudy/core/routing';
 import { removeUrlPassword } from '../../api/redact.ts';
 import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
+import type { ImportAccessOptions } from '../../provision/import-access-rules.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
+import type { LoadedSettings } from '../../settings/load.ts';
 import { discardSpares, spawnSpares } from '../../supervisor/processes/spawn-program.ts';
 import { inspectLocalCluster, requireNoRunningImport } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { chooseNewClusterDirectory } from '../options/data-dir.ts';
+import { readAccessRulesOption, requireServerForImportOptions } from '../options/import-options.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 import { listInitialDatabaseNotices } from '../up/initial-database-notices.ts';
@@ -37,13 +40,11 @@ export async function run(
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
-  let origin = await parseDataOrigin(context, options, loadedSettings.settings.backups.keyFile);
-  if (origin !== null && (await hasClusterData(clusterPaths(path)))) {
-    if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // This process is a detached supervisor that was killed and then restarted with its original arguments. The data
-    // was already restored during the first run, so ignore the restore options.
-    origin = null;
-  }
+  const isRestored = options.from !== undefined && (await hasClusterData(clusterPaths(path)));
+  // A detached supervisor that was killed is restarted with its original arguments. The data was restored during the
+  // first run, and the files that those arguments name may be gone.
+  const origin = isRestored && options.background ? null : await parseDataOrigin(context, options, loadedSettings);
+  if (origin !== null && isRestored) throw new UnderstudyError('restore-into-existing', { path });
   if (!options.background)
     for (const notice of await listInitialDatabaseNotices(loadedSettings, clusterPaths(path), origin, context.env))
       context.terminal.err(`${notice}\n`);
@@ -131,13 +132,13 @@ function movePasswordFlagToEnvironment(args: readonly string[], { password }: Up
  */
 async function parseDataOrigin(
   { cwd, env, terminal }: CommandContext,
-  { from, fromPlain, at, backup, follow, forkOf }: UpOptions,
-  namedKeyFile: string | null,
+  options: UpOptions,
+  loadedSettings: LoadedSettings,
 ): Promise<DataOrigin | null> {
+  const { from, fromPlain, at, backup, follow = false, trustOwners, forkOf } = options;
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
-  if (follow && !isConnectionUrl(from ?? ''))
-    throw badOptionError('--follow', 'needs --from with the URL of a running server');
+  requireServerForImportOptions(options, 'up');
   if ((backup !== undefined || fromPlain) && (from === undefined || isConnectionUrl(from)))
     throw badOptionError(fromPlain ? '--from-plain' : '--backup', 'needs --from with an archive');
   if (from === undefined) {
@@ -148,15 +149,34 @@ async function parseDataOrigin(
     if (at !== undefined) throw badOptionError('--at', 'needs an archive: a server can only be copied as it is now');
     const { resolveServerUrl } = await import('../../provision/server-url.ts');
     const endpoint = await resolveServerUrl(from, { env, cwd }, message => terminal.err(`${message}\n`));
-    return { kind: 'server', endpoint, followsSource: follow ?? false };
+    const access = await readImportAccess(cwd, options, loadedSettings);
+    return { kind: 'server', endpoint, followsSource: follow, trustsOwners: trustOwners, access };
   }
   const { resolveKeyFile } = await import('../../provision/archive-config.ts');
   return {
     kind: 'archive',
     from: resolveArchiveUrlOrPath(from, cwd, '--from', 'up'),
-    keyFile: fromPlain ? null : resolveKeyFile(undefined, namedKeyFile),
+    keyFile: fromPlain ? null : resolveKeyFile(undefined, loadedSettings.settings.backups.keyFile),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
     backupId: backup,
     ...(forkOf && { purpose: { kind: 'fork' } }),
   };
+}
+
+/** Throws `bad-option` or `bad-config`. */
+async function readImportAccess(
+  cwd: string,
+  options: UpOptions,
+  { file, settings }: LoadedSettings,
+): Promise<ImportAccessOptions> {
+  const inFile = file?.declared['accessRules'] ?? false;
+  if (inFile !== false && typeof inFile !== 'string')
+    throw new UnderstudyError('bad-config', { path: file!.path, why: 'accessRules must be a text' });
+  const declared = inFile === false ? null : inFile;
+  const given = await readAccessRulesOption(options.accessRules, cwd, 'up');
+  if (declared !== null && given !== null) {
+    const why = `${file!.path} has \`accessRules\`, which would replace these rules`;
+    throw new UnderstudyError('bad-option', { option: '--access-rules', why, command: 'up' });
+  }
+  return { declared, given, adminHosts: [settings.host], canRoutersLogInWithoutPassword: true };
 }

@@ -3,10 +3,12 @@
 import { type LoadedSettings, loadSettings, pickSettingFlags } from '../../settings/load.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { withDockerVariables } from './docker-variables.ts';
+import type { ImportCliOptions } from './import-options.ts';
 
 /** Of the settings' flags, only those that a command reads itself are listed; see `pickSettingFlags`. */
 export interface UpOptions
   extends CommonCliOptions,
+    ImportCliOptions,
     Partial<Record<'password' | 'binDir' | 'port' | 'httpPort' | 'replicas', string>> {
   readonly config?: string;
   /**
@@ -17,11 +19,6 @@ export interface UpOptions
   readonly fromPlain?: boolean;
   readonly at?: string;
   readonly backup?: string;
-  /**
-   * After importing the server named by `from`, keep replicating its changes until `understudy cluster finish-import`
-   * is run.
-   */
-  readonly follow?: boolean;
   /** Set by `understudy fork`: the PostgreSQL data directory whose configuration the new cluster takes over. */
   readonly forkOf?: string;
   readonly claimArchive?: boolean;

@@ -72,6 +72,7 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
         '--ignore <name...>',
         'databases or tables (DATABASE.SCHEMA.TABLE) whose last writes may be lost, such as a heartbeat',
       )
+      .option('--access-rules <file>', "the cluster's access rules, in place of that server's, or none")
       .option(...DRY_RUN_OPTION),
   );
 }

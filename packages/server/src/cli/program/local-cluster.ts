@@ -53,6 +53,14 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       'with --from postgresql://…: keep following that server until `understudy cluster finish-import`',
     )
     .option(
+      '--access-rules <file>',
+      "with --from postgresql://…: the cluster's access rules, in place of that server's pg_hba.conf, or none",
+    )
+    .option(
+      '--trust-owners',
+      'with --from postgresql://…: let a logical copy run the functions of ordinary roles as the superuser',
+    )
+    .option(
       '--at <time>',
       "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN, a backup's ID (default: the newest)",
     )

@@ -97,6 +97,14 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       '--follow',
       'with --from postgresql://…: keep following that server until `understudy cluster finish-import`',
     )
+    .option(
+      '--access-rules <file>',
+      "with --from postgresql://…: the cluster's access rules, in place of that server's pg_hba.conf, or none",
+    )
+    .option(
+      '--trust-owners',
+      'with --from postgresql://…: let a logical copy run the functions of ordinary roles as the superuser',
+    )
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)')
     .option(...FROM_PLAIN_OPTION)
     .option(...BACKUP_OPTION);

@@ -33,6 +33,8 @@ import { findOrInstallPostgres, UnfitInstallationError } from '../../../src/prov
 import { inspectImportSource, planImport } from '../../../src/provision/import-checks.ts';
 import { importExternalServer } from '../../../src/provision/import-server.ts';
 
+const ACCESS = { declared: null, given: '', adminHosts: [], canRoutersLogInWithoutPassword: true };
+
 const SETTINGS = ['timezone', 'datestyle', 'search_path', 'default_text_search_config', 'app.tenant'];
 const SHOW_SETTINGS = `SELECT ${SETTINGS.map(name => `current_setting('${name}', true) AS "${name}"`).join()}`;
 const UNLOGGED = `CREATE UNLOGGED TABLE carts (id serial PRIMARY KEY, at timestamptz, doubled int GENERATED ALWAYS AS (id * 2) STORED, body text);
@@ -75,7 +77,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     await makePrivateDirectory(member.spec.account, member.spec.paths.memberDirectory);
     const messages: string[] = [];
     const progress: ProgressListener = ({ message }) => messages.push(message);
-    const context = { progress, paths, followsSource: beforeSwitch !== undefined };
+    const context = { progress, paths, followsSource: beforeSwitch !== undefined, access: ACCESS };
     const source = await inspectImportSource(endpoint);
     const plan = await planImport(source, member.spec, {}, context);
     const cutOver = async (): Promise<void> => {
@@ -244,7 +246,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
 
   test('asks for another installation if a library is missing, but not if a locale of the system is', async () => {
     const isUnfit = async (): Promise<boolean> => {
-      const context = { progress: () => undefined, followsSource: false };
+      const context = { progress: () => undefined, followsSource: false, access: ACCESS };
       const error = await planImport(await inspectImportSource(endpointOf(old)), sandboxes.system, {}, context).catch(
         (error: unknown) => error,
       );

@@ -21,6 +21,7 @@ import {
 } from '../../client/target.ts';
 import { createWaitReporter } from '../../client/wait-report.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import { readAccessRulesOption } from '../../options/import-options.ts';
 import { exitCodeForHealth } from '../../output/status-view.ts';
 
 export interface ImportCutoverOptions extends CommonCliOptions {
@@ -28,6 +29,7 @@ export interface ImportCutoverOptions extends CommonCliOptions {
   readonly acceptDataLoss?: boolean;
   readonly yes?: boolean;
   readonly ignore?: readonly string[];
+  readonly accessRules?: string;
 }
 
 const POLL_MS = 100;
@@ -39,6 +41,7 @@ const STATUS_POLL_MS = 250;
  * `not-confirmed`, `supervisor-failed` or `not-healthy-yet`.
  */
 export async function run(context: CommandContext, options: ImportCutoverOptions): Promise<ExitCode> {
+  const accessRules = await readAccessRulesOption(options.accessRules, context.cwd, 'cluster finish-import');
   const cluster = await waitForRestartedImport(await findLocalCluster(context, options, 'cluster finish-import'));
   const { paths } = cluster;
   const status = readImportStatus(paths);
@@ -58,7 +61,12 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
     context.terminal.err(`Taking over from ${server}… Ctrl-C does not stop that.\n`);
   const requestedAtMs = Date.now();
   const command = options.acceptDataLoss ? 'force-switch' : options.yes ? 'confirmed-switch' : 'switch';
-  requestImportCutover(paths, { command, isDryRun: options.dryRun === true, ignored: options.ignore ?? [] });
+  requestImportCutover(paths, {
+    command,
+    isDryRun: options.dryRun === true,
+    ignored: options.ignore ?? [],
+    accessRules,
+  });
   const started = await waitForAnswer(cluster, true).finally(() => {
     for (const { atMs, message } of readImportStatus(paths)?.notes ?? [])
       if (atMs >= requestedAtMs) context.terminal.err(`${message}.\n`);
