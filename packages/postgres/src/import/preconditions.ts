@@ -137,10 +137,11 @@ export async function checkDatabases(
   const obstacles: CheckResult[] = [];
   for (const { sql, problem, advice } of checks) {
     let names: readonly string[] = [];
-    for (const database of databases)
-      names = names.concat(
-        (await queryColumn({ ...source, database }, sql, signal)).map(name => `${name} (database ${database})`),
-      );
+    for (const database of databases) {
+      // Compiling a large catalog query takes longer than running it.
+      const rows = await runStatements({ ...source, database }, ['SET jit = off', sql], signal);
+      names = names.concat(rows.map(row => `${Object.values(row)[0]} (database ${database})`));
+    }
     if (names.length > 0) obstacles.push(blockingResult(`${problem} ${formatNameList(names)}.`, advice));
   }
   return obstacles;

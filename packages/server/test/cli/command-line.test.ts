@@ -2,6 +2,7 @@ import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
+import { freePort } from '../../../../test/support/free-port.ts';
 import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
 import { ApiClient } from '../../src/cli/client/api-client.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
@@ -52,6 +53,23 @@ it('init --from-plain writes restore.plain, and says that the superuser gets a n
   expect((await understudy([...init, '--from', '/mnt/backups'])).err).toContain('superuser gets a new password');
   const { settings } = await loadServiceSettings(join(directory, 'restored', '10.0.0.1'), 'member.yaml', {});
   expect(settings.restore).toMatchObject({ from: '/mnt/backups', plain: true });
+});
+
+it("init writes an import's rules, and the machines whose commands they must admit", async () => {
+  const rules = 'host shop app all scram-sha-256\n';
+  writeFileSync(join(directory, 'rules.conf'), rules);
+  writeFileSync(join(directory, 'empty.conf'), '');
+  const init = ['init', '--machines', '10.0.0.1,10.0.0.2', '--out', 'imported', '--postgres', '18'];
+  expect((await understudy([...init, '--access-rules', 'none'])).err).toContain('needs --from with the URL');
+  const from = ['--from', `postgresql://127.0.0.1:${await freePort()}`, '--trust-owners', '--access-rules'];
+  expect((await understudy([...init, ...from, 'empty.conf'])).err).toContain('is empty');
+  expect(await understudy([...init, ...from, 'rules.conf'])).toMatchObject({ code: 0 });
+  const { settings } = await loadServiceSettings(join(directory, 'imported', '10.0.0.1'), 'member.yaml', {});
+  expect(settings.restore).toMatchObject({
+    accessRules: rules,
+    adminHosts: ['10.0.0.1', '10.0.0.2'],
+    trustOwners: true,
+  });
 });
 
 it('init says that the cluster has no backups, and how to add them', async () => {
