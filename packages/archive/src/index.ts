@@ -17,4 +17,4 @@ export {
 export { assertIsArchiveWriter, claimArchive } from './same-history.ts';
 export { openArchiveStorage, probeArchiveStorage } from './storage/open.ts';
 export { ArchiveError } from './storage/storage.ts';
-export { findTableDropsNewestFirst } from './wal-scan.ts';
+export { listSectionsNewestFirst } from './wal-scan.ts';

@@ -1,4 +1,4 @@
-// Reads the records of archived WAL, to find where a recovery must stop and which transactions dropped tables.
+// Reads the records of archived WAL, to find where a recovery must stop and which transactions dropped objects.
 
 import {
   type ArchivedBackup,
@@ -16,13 +16,7 @@ import {
   wasClockSetBack,
 } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import {
-  decodeTransactionRecord,
-  findWrongDatabaseCopy,
-  type TransactionRecord,
-  type WalRecord,
-  WalRecordReader,
-} from '@understudy/core/wal';
+import { findWrongDatabaseCopy, type WalRecord, WalRecordReader } from '@understudy/core/wal';
 import { pollUntil } from '@understudy/os';
 import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
@@ -168,27 +162,29 @@ async function scanSource(
 }
 
 /**
- * Yields the commits that removed table files, newest first, back to the start of the archive. The WAL is read in
- * sections, each from one base backup to the next, starting with the newest section. A recent mistake is therefore
- * found without reading the whole archive.
+ * Yields the archived records in sections, each from the end of one base backup to the end of the next, starting with the
+ * newest. A recent mistake is therefore found without reading the whole archive. `sinceMs` is the section's start.
  */
-export async function* findTableDropsNewestFirst(
+export function* listSectionsNewestFirst(
   archive: Archive,
   listing: ArchiveListing,
-): AsyncGenerator<TransactionRecord> {
+): Generator<{
+  readonly sinceMs: number;
+  readonly read: (add: (record: WalRecord) => void, signal: AbortSignal) => Promise<void>;
+}> {
   let oldestScannedLsn: bigint | null = null;
   for (const backup of listing.backups.toSorted((a, b) => Number(b.endLsn - a.endLsn))) {
     const result = planRecovery({ ...listing, backups: [backup] }, { kind: 'newest' });
     if (!result.ok || backup.trouble) continue;
     const endLsn = oldestScannedLsn;
     const segments = result.plan.segments.filter(({ startLsn }) => endLsn === null || startLsn <= endLsn);
-    const drops: TransactionRecord[] = [];
-    for await (const records of readArchivedRecords(archive, backup.endLsn, segments))
-      for (const record of records) {
-        const transaction = decodeTransactionRecord(record);
-        if (transaction && transaction.removedFiles.length > 0) drops.push(transaction);
+    const read = async (add: (record: WalRecord) => void, signal: AbortSignal): Promise<void> => {
+      for await (const records of readArchivedRecords(archive, backup.endLsn, segments)) {
+        signal.throwIfAborted();
+        for (const record of records) if (endLsn === null || record.lsn < endLsn) add(record);
       }
-    yield* drops.filter(({ lsn }) => endLsn === null || lsn < endLsn).toReversed();
+    };
+    yield { sinceMs: backup.endedAtMs, read };
     oldestScannedLsn = backup.endLsn;
   }
 }

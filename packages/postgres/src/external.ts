@@ -1,7 +1,17 @@
 // Servers that Understudy did not create: inspection and import.
 
+export {
+  type Extraction,
+  refuse as refuseExtraction,
+  runUserScript,
+  withEarlierServer,
+} from './import/extract/earlier-server.ts';
+export { dumpToFile, extractDatabase } from './import/extract/extract-database.ts';
+export { type ExtractionResult, extractTables } from './import/extract/extract-tables.ts';
+export { findTables, listTablesOfSchemas } from './import/extract/table-selection.ts';
 export type { ImportJournal, ImportProgress } from './import/journal.ts';
 export { stopLeftoverPostmaster, withLocalServer } from './import/local-server.ts';
+export { queryColumn } from './import/logical/catalog.ts';
 export { findPgDumpDirectory } from './import/logical/dump-programs.ts';
 export { type LogicalImportProgress, runLogicalImport } from './import/logical/import.ts';
 export {

@@ -48,7 +48,7 @@ export * from './statement/side-effects.ts';
 export * from './syntax/encodings.ts';
 export * from './syntax/parser.ts';
 export { findStatementEnds } from './syntax/statement-ends.ts';
-export { tokenizeSql } from './syntax/tokenizer.ts';
+export { foldIdentifier, tokenizeSql, truncateIdentifier } from './syntax/tokenizer.ts';
 export * from './transaction/modes.ts';
 export * from './transaction/pending-ddl.ts';
 export { splitTransactionQuery } from './transaction/split-query.ts';

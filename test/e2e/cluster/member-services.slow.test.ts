@@ -309,6 +309,16 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     expect(await notes(fork).finally(() => fork.end())).toEqual([1]);
   });
 
+  it("a table is extracted on a replica's machine", async () => {
+    const { members } = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
+    const { id } = members.find(({ role }) => role === 'replica')!;
+    const options = ['--database', 'postgres', '--table', 'notes', '--as', 'earlier_notes', '--at', beforeMistake];
+    expectSuccess(await machines.command(id, 'backup', 'extract', ...options));
+    const client = machines.client();
+    await client.connect();
+    expect((await client.query('table earlier_notes').finally(() => client.end())).rowCount).toBe(1);
+  });
+
   it('a restore is completed by a service that was down, and a member that missed it cannot take over', async () => {
     const before = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
     const [primary, replica] = [before.primary!, before.members.find(({ role }) => role === 'replica')!.id];

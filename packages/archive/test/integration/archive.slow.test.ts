@@ -10,7 +10,7 @@ import {
 } from '@understudy/core/archive';
 import { parseLsn } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
-import { type TransactionRecord, walSegmentName } from '@understudy/core/wal';
+import { RemovalScanner, walSegmentName } from '@understudy/core/wal';
 import { makePrivateDirectory } from '@understudy/os';
 import { cloneServer } from '@understudy/postgres/datadir';
 import pg from 'pg';
@@ -37,7 +37,7 @@ import { type RecoveryStopPoint, restoreToPointInTime } from '../../src/point-in
 import { openArchiveStorage } from '../../src/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../src/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../src/verify-restore.ts';
-import { findTableDropsNewestFirst } from '../../src/wal-scan.ts';
+import { listSectionsNewestFirst } from '../../src/wal-scan.ts';
 import { type S3TestServer, startS3TestServer } from '../s3-server.ts';
 
 /** Wraps an archive storage so that a test can make it unreachable, make it full, or swap it for another one. */
@@ -268,7 +268,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const beforeDrop = Date.now() + 1;
     targetTimes.push(beforeDrop);
     await until('the next millisecond', async () => Date.now() > beforeDrop);
-    const [file] = await sql(n1, "SELECT pg_relation_filenode('ledger')::int AS relfilenode");
+    const [table] = await sql(n1, "SELECT 'ledger'::regclass::oid AS oid");
     // The commit record of the DROP lists the files of a thousand tables, so it spans several WAL pages.
     await sql(n1, "DO $$ BEGIN FOR i IN 1..1000 LOOP EXECUTE format('CREATE TABLE t%s ()', i); END LOOP; END $$");
     await sql(
@@ -278,12 +278,11 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     await waitUntilArchived(Date.now());
     const archive = (await Archive.openIfExists(storage))!;
     const listing = await archive.readListing();
-    const { value: removal } = await findTableDropsNewestFirst(archive, listing).next();
-    expect(removal).toMatchObject({
-      removedFiles: expect.arrayContaining([expect.objectContaining(file!)]) as unknown,
-    });
-    expect((removal as TransactionRecord).removedFiles).toHaveLength(1001);
-    expect((removal as TransactionRecord).atMs).toBeGreaterThanOrEqual(beforeDrop);
+    const scanner = new RemovalScanner('table', Buffer.from('ledger'), n1.spec.provider.version.major);
+    const [section] = listSectionsNewestFirst(archive, listing);
+    await section!.read(record => scanner.add(record), new AbortController().signal);
+    expect(scanner.suspects).toMatchObject([table]);
+    expect(scanner.suspects[0]!.atMs).toBeGreaterThanOrEqual(beforeDrop);
     const [first, last] = [targetTimes[0]!, beforeDrop];
     const randomTimes = Array.from({ length: RANDOM_TARGETS }, (_, i) =>
       Math.round(first + (last - first) * ((i * 0.618) % 1)),

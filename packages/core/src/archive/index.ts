@@ -14,6 +14,7 @@ export {
 export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export * from './configuration.ts';
 export * from './deletion.ts';
+export * from './extraction.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findIntactWalStart } from './intact-wal.ts';
 export * from './inventory.ts';
@@ -38,6 +39,7 @@ export {
   parseRecoveryTarget,
   type RecoveryTarget,
 } from './recovery-target.ts';
+export * from './removals.ts';
 export { findExpiredObjects, listRetentions, type Retention, type RetentionPolicy } from './retention.ts';
 export {
   type ArchivedHistory,

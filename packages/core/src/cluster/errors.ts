@@ -584,8 +584,16 @@ export const ERROR_CATALOG = {
     exit: 'refused',
   },
   interrupted: { message: '{what} was interrupted.', action: 'Nothing was changed.', exit: 'error' },
+  'drop-ambiguous': {
+    message: 'The statement of --before fits several changes:\n{candidates}',
+    action:
+      'Choose one: add --database, name the schema, or give its WAL position in place of --before. Nothing was touched.',
+    exit: 'usage',
+  },
+  'extract-refused': { message: 'Nothing was extracted, because {why}.', action: '{advice}', exit: 'refused' },
+  'extract-failed': { message: 'The extraction failed: {why}.', action: '{outcome}', exit: 'error' },
   'drop-not-found': {
-    message: 'Cannot find the point in time before {table} was dropped: {why}.',
+    message: 'Cannot find the point in time before {change}: {why}.',
     action:
       'Inspect an earlier point in time with `understudy fork --at TIME`, and restore to it with `understudy restore --to TIME`. Nothing was touched.',
     exit: 'error',

@@ -14,6 +14,10 @@ const [FILE_COPY, DROP_IN_14, DROP, TRUNCATE] = [0x00, 0x10, 0x20, 0x20];
 export const isDatabaseFileCopy = ({ resourceManager, info }: WalRecord): boolean =>
   resourceManager === RMGR.database && (info & 0xf0) === FILE_COPY;
 
+/** DROP DATABASE writes this record, and so does a move to another tablespace. */
+export const isDatabaseRemoval = ({ resourceManager, info }: WalRecord, major: number): boolean =>
+  resourceManager === RMGR.database && (info & 0xf0) === (major === 14 ? DROP_IN_14 : DROP);
+
 /**
  * Describes a copy before `filesLsn` whose source a later record changes, or returns null if there is none. A copy
  * that is dropped before `filesLsn` does not count.
@@ -56,7 +60,7 @@ function readOids(record: WalRecord): readonly number[] {
 /** Returns the relations that the record changes, or the directories that it removes. */
 function listChangedPaths(record: WalRecord, major: number): readonly string[] {
   const type = record.info & 0xf0;
-  if (record.resourceManager === RMGR.database && type === (major === 14 ? DROP_IN_14 : DROP)) {
+  if (isDatabaseRemoval(record, major)) {
     const [database, _count, ...tablespaces] = readOids(record);
     return tablespaces.map(tablespace => `${tablespace}/${database}/`);
   }

@@ -19,6 +19,9 @@ export const RMGR = {
   firstCustom: 128,
 } as const;
 
+/** Types of heap records (heapam_xlog.h). */
+export const HEAP = { mask: 0x70, truncate: 0x30, inPlace: 0x70 } as const;
+
 /** Offsets in XLogRecord, the header of a record. */
 export const RECORD_HEADER = { xid: 4, previous: 8, info: 16, resourceManager: 17, crc: 20, bytes: 24 } as const;
 
@@ -33,7 +36,7 @@ const XLOG_SWITCH = 0x40;
 
 /**
  * This many bytes hold all block references of a record, and the whole of a small record. The rest is not kept, because
- * a record can be a gigabyte long. Transaction records are kept whole, for their lists of files.
+ * a record can be a gigabyte long. The records of `isKeptWhole` are exceptions.
  */
 const MIN_RETAINED_BYTES = 2048;
 
@@ -218,9 +221,17 @@ export class WalRecordReader {
 function appendFragment(record: PartialRecord, fragment: Uint8Array): void {
   const { fragments, readBytes } = record;
   record.crc = crc32c(fragment.subarray(Math.max(0, RECORD_HEADER.bytes - readBytes)), record.crc);
-  if (readBytes < MIN_RETAINED_BYTES || readRecordHeader(fragments)[RECORD_HEADER.resourceManager] === RMGR.transaction)
-    fragments.push(fragment);
+  if (readBytes < MIN_RETAINED_BYTES || isKeptWhole(readRecordHeader(fragments))) fragments.push(fragment);
   record.readBytes += fragment.length;
+}
+
+/** True for the records in which removals.ts looks for dropped objects. */
+function isKeptWhole(header: Uint8Array): boolean {
+  const [resourceManager, type] = [header[RECORD_HEADER.resourceManager], header[RECORD_HEADER.info]! & HEAP.mask];
+  return (
+    resourceManager === RMGR.transaction ||
+    (resourceManager === RMGR.heap && (type === HEAP.truncate || type === HEAP.inPlace))
+  );
 }
 
 /** Returns bytes that start with the record's header, which may span two pages. */

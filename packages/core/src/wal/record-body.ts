@@ -15,6 +15,7 @@ export interface RecordBody {
   readonly blocks: readonly { readonly relation: RelationKey; readonly block: number }[];
   /** The record's main data. Only valid if the record references no block. */
   readonly data: DataView;
+  readonly hasCompressedImage: boolean;
 }
 
 /**
@@ -30,11 +31,16 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;
   const blocks: RecordBody['blocks'][number][] = [];
   let relation = '';
+  let hasCompressedImage = false;
   let offset: number = RECORD_HEADER.bytes;
   for (let payloadBytes = 0; offset + payloadBytes < totalBytes;) {
     const id = view.getUint8(offset++);
     if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
-      return { blocks, data: toDataView(bytes.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4))) };
+      return {
+        blocks,
+        hasCompressedImage,
+        data: toDataView(bytes.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4))),
+      };
     if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
       offset += id === BLOCK_ID.origin ? 2 : 4;
       continue;
@@ -46,6 +52,7 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
     if (flags & BLOCK.hasImage) {
       const imageFlags = view.getUint8(offset + 4);
       payloadBytes += view.getUint16(offset, true);
+      hasCompressedImage ||= (imageFlags & compressed) !== 0;
       offset += imageFlags & IMAGE.hasHole && imageFlags & compressed ? 7 : 5;
     }
     if (!(flags & BLOCK.sameRelation)) {
@@ -55,7 +62,7 @@ export function decodeRecordBody({ fragments, totalBytes }: WalRecord, major?: n
     if ((flags & BLOCK.forkMask) === 0) blocks.push({ relation, block: view.getUint32(offset, true) });
     offset += 4;
   }
-  return { blocks, data: toDataView(bytes.subarray(0, 0)) };
+  return { blocks, hasCompressedImage, data: toDataView(bytes.subarray(0, 0)) };
 }
 
 /** Reads a RelFileLocator (relfilelocator.h). */

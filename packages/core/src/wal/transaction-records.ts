@@ -12,15 +12,28 @@ export interface TransactionRecord {
   /** The time by the primary's clock: `atMs` in Unix milliseconds, plus 0 to 999 `microseconds`. */
   readonly atMs: number;
   readonly microseconds: number;
-  /** The relation files that a commit removed, because the transaction dropped, truncated or rewrote tables. */
-  readonly removedFiles: readonly { readonly database: number; readonly relfilenode: number }[];
+}
+
+/** What a commit record says about the changes of its transaction. */
+export interface CommitDetails {
+  /** The transaction's ID, also if it was prepared, and then those of its committed subtransactions. */
+  readonly xids: readonly number[];
+  /** True if the transaction dropped, truncated or rewrote a table or index. */
+  readonly removesFiles: boolean;
+  /**
+   * The messages of sinval.h, in their order. For a `cache` of 0 or more, `value` is the hash of a catalog row's key. For
+   * -2, it is a relation's OID.
+   */
+  readonly invalidations: readonly { readonly cache: number; readonly database: number; readonly value: number }[];
 }
 
 /** The kinds in the order of their XLOG_XACT_* numbers. */
 const KINDS = ['commit', 'prepare', 'abort', 'commit-prepared', 'abort-prepared'] as const;
 const [XLOG_XACT_OPMASK, XLOG_XACT_HAS_INFO] = [0x70, 0x80];
 /** The xinfo flags, which tell which optional sections a commit record has. */
-const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES] = [1, 2, 4];
+const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES, HAS_INVALIDATIONS, HAS_TWO_PHASE, HAS_STATISTICS] = [
+  1, 2, 4, 8, 16, 256,
+];
 /** The offset of prepared_at in xl_xact_prepare. The other kinds start with their time. */
 const PREPARED_AT_OFFSET = 16;
 /** PostgreSQL's epoch, 2000-01-01, as Unix time. */
@@ -38,26 +51,40 @@ export function decodeTransactionRecord(record: WalRecord): TransactionRecord | 
   const data = decodeRecordBody(record)?.data;
   if (!data) throw new RangeError('a transaction record has an unknown header');
   const time = data.getBigInt64(kind === 'prepare' ? PREPARED_AT_OFFSET : 0, true);
-  const isCommit = kind === 'commit' || kind === 'commit-prepared';
   return {
     kind,
     lsn: record.lsn,
     xid: record.xid === 0 ? null : record.xid,
     atMs: Number(time / 1000n) + POSTGRES_EPOCH_MS,
     microseconds: Number(time % 1000n),
-    removedFiles: isCommit && record.info & XLOG_XACT_HAS_INFO ? readRemovedFiles(data) : [],
   };
 }
 
-/** Follows ParseCommitRecord in xactdesc.c. */
-function readRemovedFiles(data: DataView): TransactionRecord['removedFiles'] {
-  const xinfo = data.getUint32(8, true);
-  if ((xinfo & HAS_FILES) === 0) return [];
-  let offset = 12;
-  if (xinfo & HAS_DATABASE) offset += 8;
-  if (xinfo & HAS_SUBTRANSACTIONS) offset += 4 + 4 * data.getUint32(offset, true);
-  return Array.from({ length: data.getUint32(offset, true) }, (_, i) => ({
-    database: data.getUint32(offset + 4 + i * 12 + 4, true),
-    relfilenode: data.getUint32(offset + 4 + i * 12 + 8, true),
+/** Decodes a commit or an abort, as ParseCommitRecord in xactdesc.c does. `major` is PostgreSQL's version. */
+export function decodeCommitDetails(record: WalRecord, major: number): CommitDetails {
+  if ((record.info & XLOG_XACT_HAS_INFO) === 0) return { xids: [record.xid], removesFiles: false, invalidations: [] };
+  const { data } = decodeRecordBody(record)!;
+  const readWord = (at: number): number => data.getUint32(at, true);
+  const xinfo = readWord(8);
+  let offset = xinfo & HAS_DATABASE ? 20 : 12;
+  /** Returns the offsets of the next section's items. */
+  const readSection = (flag: number, itemBytes: number): readonly number[] => {
+    if ((xinfo & flag) === 0) return [];
+    const [length, start] = [readWord(offset), offset + 4];
+    offset = start + length * itemBytes;
+    return Array.from({ length }, (_, i) => start + i * itemBytes);
+  };
+  const subtransactions = readSection(HAS_SUBTRANSACTIONS, 4).map(readWord);
+  const removesFiles = readSection(HAS_FILES, 12).length > 0;
+  readSection(HAS_STATISTICS, major >= 18 ? 16 : 12);
+  const invalidations = readSection(HAS_INVALIDATIONS, 16).map(at => ({
+    cache: data.getInt8(at),
+    database: readWord(at + 4),
+    value: readWord(at + 8),
   }));
+  return {
+    xids: [xinfo & HAS_TWO_PHASE ? readWord(offset) : record.xid, ...subtransactions],
+    removesFiles,
+    invalidations,
+  };
 }

@@ -58,19 +58,21 @@ export async function withImportServer<T>(
 /**
  * Starts a server on the member's data directory with additional `name=value` settings, calls `use`, and shuts the
  * server down cleanly. `use` gets the superuser's endpoint, and a signal that is also aborted if the server exits.
- * Throws `start-failed`, `clone-failed`, and the errors of `use`.
+ * `login` replaces parts of that endpoint. Throws `start-failed`, `clone-failed`, and the errors of `use`.
  */
 export async function withLocalServer<T>(
   { provider, account, paths, settings, credentials }: ServerSpec,
   extraSettings: readonly string[],
   signal: AbortSignal,
   use: (target: Endpoint, signal: AbortSignal) => Promise<T>,
+  login: Partial<Endpoint> = {},
 ): Promise<T> {
   const target = {
     host: '127.0.0.1',
     port: settings.port,
     user: credentials.superuserRole,
     password: credentials.superuser,
+    ...login,
   };
   const args = [...SETTINGS, ...extraSettings].flatMap(setting => ['-c', setting]);
   const postmaster = await spawnPostmaster(provider, account, paths, args);

@@ -7,7 +7,7 @@ import { UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';
 import { IS_DUMPED_SQL } from './copy-relations.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL, USER_TABLES_SQL } from './logical/catalog.ts';
 import { FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER } from './logical/subscription.ts';
-import { SUPERUSER_CALLS_SQL } from './superuser-calls.ts';
+import { buildSuperuserCallsSql } from './superuser-calls.ts';
 
 const LOGIN_TIMEOUT_MS = 10_000;
 
@@ -80,7 +80,7 @@ const UNTRUSTED_CALLS_CHECK: DatabaseCheck = {
 };
 
 const SUPERUSER_CALLS_CHECK: DatabaseCheck = {
-  sql: SUPERUSER_CALLS_SQL,
+  sql: buildSuperuserCallsSql('owner'),
   problem: 'The restore would run these functions as the superuser, so an ordinary role could become one:',
   advice:
     'Change those definitions, or add --trust-owners (`restore.trustOwners`) if you trust the owners of the functions.',

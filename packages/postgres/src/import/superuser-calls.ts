@@ -8,13 +8,17 @@
 const CALL_PATTERN =
   'funcid ([0-9]+)[^{}]*((?:[{]CONST [^{}]*[}] |[{]RELABELTYPE :arg )*[{](?:VAR|COERCETODOMAINVALUE) )?';
 
-/** Selects a description of each such definition in the current database. Needs no rights, and locks no table. */
-export const SUPERUSER_CALLS_SQL: string = `WITH RECURSIVE functions AS (
+/**
+ * Selects a `description` and the `key` (catalog and OID) of each such definition in the current database. Needs no
+ * rights, and locks no table. `loader` is the role that loads a table's rows.
+ */
+export const buildSuperuserCallsSql = (loader: 'owner' | 'superuser'): string => `WITH RECURSIVE functions AS (
     -- An extension's script creates its own functions again.
     SELECT p.tableoid, p.* FROM pg_proc p JOIN pg_roles r ON r.oid = proowner WHERE NOT rolsuper
       AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
   ), relations AS (
-    SELECT c.oid, relkind, rolsuper AS is_superusers, relkind = 'p' OR relispartition AS is_attached,
+    SELECT c.oid, relkind, rolsuper AS is_superusers, rolsuper OR ${loader === 'superuser'} AS is_superusers_load,
+      relkind = 'p' OR relispartition AS is_attached,
       c.oid IN (SELECT unnest(ARRAY[conrelid, confrelid]) FROM pg_constraint WHERE contype = 'f') AS is_joined
     FROM pg_class c JOIN pg_roles r ON r.oid = relowner WHERE c.oid >= 16384 AND relpersistence <> 't'
   ), needs (classid, objid, refclassid, refobjid, is_query) AS (
@@ -37,15 +41,15 @@ export const SUPERUSER_CALLS_SQL: string = `WITH RECURSIVE functions AS (
     UNION SELECT root, refclassid, refobjid FROM needed_by_views JOIN needs USING (classid, objid) WHERE is_query
   ), expressions (classid, objid, relid, tree, is_planned, is_run) AS (
     -- ATTACH PARTITION and the validation of a foreign key plan the expressions of their tables.
-    SELECT c.tableoid, c.oid, conrelid, conbin::text, is_attached, is_superusers OR c.oid IN (TABLE late_checks)
+    SELECT c.tableoid, c.oid, conrelid, conbin::text, is_attached, is_superusers_load OR c.oid IN (TABLE late_checks)
       FROM pg_constraint c LEFT JOIN relations r ON r.oid = conrelid WHERE contype = 'c' AND c.oid >= 16384
     UNION ALL SELECT 'pg_class'::regclass, indexrelid, indrelid, concat(indexprs, indpred), is_attached OR is_joined, is_superusers
       FROM pg_index JOIN relations r ON r.oid = indrelid
     UNION ALL SELECT s.tableoid, s.oid, stxrelid, to_json(s) ->> 'stxexprs', is_attached OR is_joined, is_superusers
       FROM pg_statistic_ext s JOIN relations r ON r.oid = stxrelid
-    UNION ALL SELECT d.tableoid, d.oid, adrelid, adbin::text, attgenerated <> '', attgenerated <> '' AND is_superusers
+    UNION ALL SELECT d.tableoid, d.oid, adrelid, adbin::text, attgenerated <> '', attgenerated <> '' AND is_superusers_load
       FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) JOIN relations r ON r.oid = adrelid
-    UNION ALL SELECT 'pg_class'::regclass, partrelid, partrelid, partexprs::text, true, is_superusers
+    UNION ALL SELECT 'pg_class'::regclass, partrelid, partrelid, partexprs::text, true, is_superusers_load
       FROM pg_partitioned_table JOIN relations r ON r.oid = partrelid
     UNION ALL SELECT tableoid, oid, 0, concat(ev_qual, ev_action), false, false FROM pg_rewrite WHERE oid >= 16384
     UNION ALL SELECT tableoid, oid, 0, concat(polqual, polwithcheck), false, false FROM pg_policy
@@ -84,12 +88,13 @@ export const SUPERUSER_CALLS_SQL: string = `WITH RECURSIVE functions AS (
     UNION SELECT 'pg_proc'::regclass, aggfnoid, function FROM pg_aggregate JOIN checked_types ON type IN (aggtranstype, aggmtranstype)
       WHERE coalesce(agginitval, aggminitval) IS NOT NULL
     UNION SELECT 'pg_class'::regclass, attrelid, function FROM pg_attribute JOIN checked_types ON type = atttypid
-      JOIN relations r ON r.oid = attrelid WHERE is_superusers AND relkind IN ('r', 'm')
+      JOIN relations r ON r.oid = attrelid WHERE is_superusers_load AND relkind = 'r' OR is_superusers AND relkind = 'm'
     -- The validation of a foreign key converts between the types of its two sides.
     UNION SELECT c.tableoid, c.oid, castfunc FROM pg_constraint c, unnest(conkey, confkey) k (own, other), pg_attribute a, pg_attribute b, pg_cast
       WHERE contype = 'f' AND (a.attrelid, a.attnum, b.attrelid, b.attnum) = (conrelid, own, confrelid, other)
         AND a.atttypid <> b.atttypid AND castcontext = 'i' AND castfunc IN (SELECT oid FROM functions)
         AND EXISTS (SELECT FROM pg_type WHERE oid IN (a.atttypid, b.atttypid) AND (oid = castsource OR typtype = 'd'))
   )
-  SELECT format('%s in %s', function::regprocedure, regexp_replace(pg_describe_object(classid, objid, 0), '^default value for ', ''))
+  SELECT format('%s in %s', function::regprocedure, regexp_replace(pg_describe_object(classid, objid, 0), '^default value for ', '')) AS description,
+      classid::oid || ' ' || objid AS key
     FROM found ORDER BY 1`;

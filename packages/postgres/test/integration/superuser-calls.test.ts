@@ -7,7 +7,7 @@ import { expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, createSandbox, sql, startPrimary } from '../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 import { queryColumn } from '../../src/import/logical/catalog.ts';
-import { SUPERUSER_CALLS_SQL } from '../../src/import/superuser-calls.ts';
+import { buildSuperuserCallsSql } from '../../src/import/superuser-calls.ts';
 
 /** Each case has a schema of its own, in which `f` reports who runs it, and `inlined` is a function in SQL. */
 const functionsSql = (schema: string): string => `
@@ -93,6 +93,6 @@ test.runIf(has('postgresql-15'))("G16: finds the definitions that run an owner's
   expect(listSchemas(warnings, /ran (\w+) as postgres/g)).toEqual(Object.keys(UNSAFE).sort());
 
   const app = { host: '127.0.0.1', port, user: 'app', password: 'pw', database: 'shop' };
-  const found = await queryColumn(app, SUPERUSER_CALLS_SQL);
+  const found = await queryColumn(app, buildSuperuserCallsSql('owner'));
   expect(listSchemas(found.join('\n'), /^(\w+)\./gm)).toEqual(Object.keys(UNSAFE).sort());
 });

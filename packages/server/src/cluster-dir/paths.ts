@@ -62,6 +62,9 @@ export interface ClusterPaths {
   readonly preRestore: string;
   /** Where restored data is staged before it replaces the members' data. */
   readonly restoreStaging: string;
+  /** The temporary copy of a running `backup extract`, and its lock. */
+  readonly extraction: string;
+  readonly extractionLock: string;
   /** Where backups are restored to verify that they are usable. */
   readonly restoreVerification: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
@@ -96,6 +99,8 @@ export function clusterPaths(root: string): ClusterPaths {
     members: join(root, 'members'),
     preRestore: join(root, 'kept'),
     restoreStaging: join(root, 'brought-back'),
+    extraction: join(root, 'extraction'),
+    extractionLock: join(root, 'run', 'extraction.lock'),
     restoreVerification: join(root, 'proof'),
     tls: join(root, 'tls'),
   };

@@ -16,7 +16,7 @@ export type ClusterStartupStep =
 export interface ProgressEvent {
   readonly kind: 'step';
   readonly member?: MemberId;
-  readonly step: ClusterStartupStep;
+  readonly step: ClusterStartupStep | 'search' | 'extract';
   readonly state: 'begin' | 'progress' | 'done' | 'warning' | 'failed';
   readonly bytesDone?: number;
   /** Absent until PostgreSQL has reported the total size. */

@@ -4,6 +4,7 @@
 import { delimiter, dirname, isAbsolute, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { choosePostgresOsAccount, filterAccessible, isAccessible, type OsAccount, runCommand } from '@understudy/os';
+import { existsSync } from '@understudy/os/fs';
 import {
   condaEnvironmentPath,
   describeOutdatedMinor,
@@ -13,8 +14,8 @@ import {
   type PostgresProvider,
   prepareEmbeddedInstallation,
 } from '@understudy/postgres/install';
-import type { MarkerFileContent, RecordedBinaries } from '../cluster-dir/directory.ts';
-import { copiedBinariesDirectory } from '../cluster-dir/paths.ts';
+import { inspectClusterDirectory, type MarkerFileContent, type RecordedBinaries } from '../cluster-dir/directory.ts';
+import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
 import type { LoadedSettings } from '../settings/load.ts';
@@ -49,6 +50,18 @@ const DEFAULT_MAJOR = 18;
  */
 export function binarySettingsFromMarker({ provider, binDir, major }: RecordedBinaries): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
+}
+
+/** Selects the binaries with which the cluster ran a major version, by default its present one. Throws `no-cluster`. */
+export async function findBinarySettingsFor(paths: ClusterPaths, major: number | null): Promise<BinarySettings> {
+  const content = await inspectClusterDirectory(paths);
+  if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
+  const { marker } = content;
+  const former = (marker.formerBinaries ?? []).filter(
+    each => !each.binDir || existsSync(join(each.binDir, 'postgres')),
+  );
+  const recorded = [marker, ...former].find(each => each.major === (major ?? marker.major));
+  return recorded ? binarySettingsFromMarker(recorded) : { provider: 'auto', binDir: null, postgresMajor: major };
 }
 
 /**

@@ -150,17 +150,18 @@ function createToken(byteClass: number, text: string): SqlToken {
 }
 
 /** Lowercases an unquoted identifier. Only ASCII letters change, as in PostgreSQL with a multibyte encoding. */
-const foldIdentifier = (word: string): string =>
+export const foldIdentifier = (word: string): string =>
   /[A-Z]/.test(word) ? word.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : word;
 
 /** NAMEDATALEN - 1. PostgreSQL truncates longer identifiers at a character boundary. */
 const MAX_NAME_BYTES = 63;
 
-function truncateIdentifier(name: string): string {
-  if (name.length * 3 <= MAX_NAME_BYTES) return name;
+/** Shortens a name to at most `maxBytes` of UTF-8, by default as PostgreSQL does. */
+export function truncateIdentifier(name: string, maxBytes: number = MAX_NAME_BYTES): string {
+  if (name.length * 3 <= maxBytes) return name;
   const bytes = new Uint8Array(maxUtf8Length(name));
-  if (encodeUtf8(name, bytes) <= MAX_NAME_BYTES) return name;
-  let end = MAX_NAME_BYTES;
+  if (encodeUtf8(name, bytes) <= maxBytes) return name;
+  let end = maxBytes;
   while (((bytes[end] as number) & 0xc0) === 0x80) end--;
   return decodeUtf8(bytes, 0, end);
 }

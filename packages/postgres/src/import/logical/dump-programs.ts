@@ -1,4 +1,4 @@
-// Finds and runs pg_dump, pg_dumpall and psql for a logical import.
+// Finds and runs pg_dump, pg_dumpall, pg_restore and psql, for a logical import or an extraction.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -126,6 +126,33 @@ export class DumpProgramRunner {
     await exited;
   }
 
+  /** Yields a dump while pg_dump writes it. */
+  async *streamDump(from: Endpoint, args: readonly string[]): AsyncGenerator<Buffer> {
+    const { output, exited } = this.#start('pg_dump', from, [], args, Readable.from([]));
+    // If the consumer gives up, pg_dump fails to write and ends.
+    exited.catch(() => undefined);
+    yield* output;
+    await exited;
+  }
+
+  /** Runs pg_restore on a dump in the custom format, without a server. Returns its SQL or its list. */
+  async readDump(dump: Buffer, args: readonly string[]): Promise<string> {
+    const { output, exited } = this.#start('pg_restore', null, [], ['--file=-', ...args], Readable.from([dump]));
+    const [chunks] = await Promise.all([output.toArray(), exited]);
+    return Buffer.concat(chunks).toString();
+  }
+
+  /** Runs a script while it is produced, and returns what its queries print. If `script` throws, psql's input ends. */
+  async runStream(to: Endpoint, script: AsyncIterable<string | Buffer>): Promise<string> {
+    const input = Readable.from(script, { objectMode: false });
+    // Otherwise the server would finish a long statement, and keep its locks, after psql has been killed.
+    const settings = [...RESTORE_SETTINGS, 'client_connection_check_interval=1000', 'synchronous_commit=on'];
+    const { output, exited } = this.#start('psql', to, settings, [...PSQL_ARGS, '-At'], input);
+    const [chunks] = await Promise.all([output.toArray(), exited]).finally(() => input.destroy());
+    if (!input.readableEnded) throw input.errored ?? new PostgresError('clone-failed', 'psql has ended early');
+    return Buffer.concat(chunks).toString();
+  }
+
   /** Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. */
   async dumpAndRestore(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], [...PORTABLE_DUMP_ARGS, ...dumpArgs], Readable.from([]));
@@ -148,22 +175,26 @@ export class DumpProgramRunner {
 
   #start(
     name: string,
-    endpoint: Endpoint,
+    endpoint: Endpoint | null,
     settings: readonly string[],
     args: readonly string[],
     input: Readable,
   ): { output: Readable; exited: Promise<void> } {
     const child = spawn(
       join(this.#directory, name),
-      ['--no-password', '--dbname', formatConninfo(buildImportConninfo(endpoint, settings)), ...args],
+      [
+        ...(endpoint ? ['--no-password', '--dbname', formatConninfo(buildImportConninfo(endpoint, settings))] : []),
+        ...args,
+      ],
       {
         ...(this.#account && { ...spawnOptionsForAccount(this.#account), cwd: '/' }),
-        env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
+        env: { ...postgresEnvironment(), PGPASSWORD: endpoint?.password },
         signal: this.signal,
       },
     );
     // Ignore EPIPE: a program that stops reading reports the reason on stderr.
     input.pipe(child.stdin).on('error', () => undefined);
+    input.on('error', () => child.stdin.end());
     let stderrTail = '';
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
       stderrTail = (stderrTail + text).slice(-STDERR_TAIL_CHARS);

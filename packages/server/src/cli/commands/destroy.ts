@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, removeGitIgnoreFile } from '@understudy/os';
 import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { planSlotRemoval } from '../../provision/standby-slot.ts';
@@ -47,6 +48,7 @@ export async function run(context: CommandContext, options: OperationCliOptions)
   const slotWarnings = (await slotRemoval?.run()) ?? [];
   for (const warning of slotWarnings) print(warning);
   const warnings = [...(stopped.warnings ?? []), ...slotWarnings];
+  await removeMemberDirectory(paths.extraction);
   const remainingFiles = await removeClusterFiles(paths);
   const message =
     remainingFiles.length === 0

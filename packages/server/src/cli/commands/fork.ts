@@ -1,29 +1,29 @@
 // `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate
 // cluster.
 
-import { join, resolve } from 'node:path';
+import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { existsSync, readdirSync } from '@understudy/os/fs';
-import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { listPortsOfOtherClusters } from '../../cluster-dir/registry.ts';
-import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
-import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
+import { findBinarySettingsFor } from '../../provision/binaries.ts';
+import { describeRemoval } from '../../provision/find-removal.ts';
+import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
-import { findNamedKeyFile } from '../options/key-file.ts';
-import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
-import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
+import { type BeforeOptions, findArchivedCluster, planEarlierMoment } from '../options/earlier-moment.ts';
+import type { ServiceOptions } from '../options/service.ts';
 import { reportFailure } from '../output/failure.ts';
+import { createProgressView } from '../output/progress-view.ts';
 import { startDetached } from '../up/detached.ts';
 import { removeClusterFiles } from './destroy.ts';
 
-export interface ForkOptions extends ServiceOptions {
-  readonly at: string;
-  readonly backup?: string;
+export interface ForkOptions extends ServiceOptions, BeforeOptions {
+  readonly at?: string;
   readonly into?: string;
+  readonly port?: string;
 }
 
 const HOST = '127.0.0.1';
@@ -31,18 +31,26 @@ const FIRST_PORT = 6432;
 
 /** Creates an independent cluster with one primary and one replica from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
-  const member = options.config === undefined ? null : (await loadServiceConfig(context, options, 'fork')).settings;
-  const { paths } = member ? inspectLocalCluster(member.data) : await findLocalCluster(context, options, 'fork');
-  const namedKeyFile = member ? member.backups.keyFile : await findNamedKeyFile(context, 'fork');
-  const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
-  const { state, keyFile, origin } =
-    target.kind === 'newest'
-      ? await planRestoreToLatest(paths, namedKeyFile, options.backup)
-      : await planRestore(paths, namedKeyFile, target, options.backup);
+  const cluster = await findArchivedCluster(context, options, 'fork');
+  const { paths } = cluster;
+  if (options.before === undefined && options.database !== undefined)
+    throw new UnderstudyError('bad-option', { option: '--database', why: 'only narrows --before', command: 'fork' });
+  const view = createProgressView(context.terminal);
+  const { plan, target, before } = await planEarlierMoment(cluster, options, 'fork', {
+    progress: event => (options.json ? undefined : view.show(event)),
+    signal: new AbortController().signal,
+  }).finally(() => view.end());
+  if (before !== null) {
+    const { statement, removal } = before;
+    const lock = removal.isPrepared ? ' In the fork, it keeps its locks until you run ROLLBACK PREPARED.' : '';
+    context.terminal.err(`${describeRemoval(statement, removal)}${lock}\n`);
+  }
+  const { state, keyFile, origin } = plan;
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
   const usedPorts = new Set(await listPortsOfOtherClusters(directory));
+  if (options.port !== undefined) usedPorts.add(Number(options.port));
   const nextPort = async (): Promise<string> => {
     const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, usedPorts);
     usedPorts.add(chosen);
@@ -52,7 +60,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     '--host',
     HOST,
     '--port',
-    await nextPort(),
+    options.port ?? (await nextPort()),
     '--http-host',
     HOST,
     '--http-port',
@@ -86,16 +94,8 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
 
 /** Returns the options of `up` that select the binaries with which the cluster ran the backup's version. */
 async function buildBinaryArgs(paths: ClusterPaths, backupMajor: number | null): Promise<readonly string[]> {
-  const content = await inspectClusterDirectory(paths);
-  if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
-  const { marker } = content;
-  const former = (marker.formerBinaries ?? []).filter(
-    each => !each.binDir || existsSync(join(each.binDir, 'postgres')),
-  );
-  const recorded = [marker, ...former].find(each => each.major === (backupMajor ?? marker.major));
-  if (!recorded) return ['--provider', 'auto', '--postgres', String(backupMajor)];
-  const { provider, major, binDir } = recorded;
-  return ['--provider', provider, '--postgres', String(major), ...(binDir === undefined ? [] : ['--bin-dir', binDir])];
+  const { provider, postgresMajor: major, binDir } = await findBinarySettingsFor(paths, backupMajor);
+  return ['--provider', provider, '--postgres', String(major), ...(binDir === null ? [] : ['--bin-dir', binDir])];
 }
 
 function findUnusedForkPath(root: string): string {

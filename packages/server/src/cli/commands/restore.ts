@@ -5,6 +5,7 @@ import { existsSync } from '@understudy/os/fs';
 import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
+import { describeRemoval } from '../../provision/find-removal.ts';
 import {
   describeRecoveredData,
   describeRecoveryTarget,
@@ -16,7 +17,6 @@ import {
   checkCanSwapInRestoredData,
   isMemberOfMultiMachineCluster,
   planRestore,
-  planRestoreToLatest,
   type RestorePlan,
   removeStagedRestore,
   type StagedRestore,
@@ -24,7 +24,7 @@ import {
   stageRestore,
   swapInRestoredData,
 } from '../../provision/restore.ts';
-import { parseDropTable, stageRestoreBeforeDrop } from '../../provision/restore-before-drop.ts';
+import { stageRestoreBeforeRemoval } from '../../provision/restore-before-drop.ts';
 import { commitMemberRestore, requireMemberCanRestore } from '../../provision/restore-member.ts';
 import { loadCommandSettings } from '../../settings/load.ts';
 import type { ServiceSettings } from '../../settings/service.ts';
@@ -33,16 +33,19 @@ import { stopClusterForRestore } from '../client/stop-cluster.ts';
 import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
 import { waitForRestartAndPrintConnectionInfo, waitForRestoredPrimary } from '../client/wait-for-restart.ts';
 import type { CommandContext } from '../context/command-context.ts';
+import {
+  type ArchivedCluster,
+  type BeforeOptions,
+  parseBeforeOption,
+  planRestoreBefore,
+} from '../options/earlier-moment.ts';
 import { findNamedKeyFile } from '../options/key-file.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { createProgressView } from '../output/progress-view.ts';
 
-export interface RestoreCommandOptions extends ServiceOptions {
+export interface RestoreCommandOptions extends ServiceOptions, BeforeOptions {
   readonly to?: string;
-  /** Restore to the moment just before this SQL statement ran. Only `drop table NAME` is supported. */
-  readonly before?: string;
-  readonly backup?: string;
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
@@ -61,7 +64,8 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     throw badOption('--config', "is missing: on several machines, name the member's configuration file");
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
-  if (before !== undefined) requireDropTable(before);
+  if (parseBeforeOption(options, 'restore') === null && options.database !== undefined)
+    throw badOption('--database', 'only narrows --before; `understudy backup extract` brings back one database');
   if (member && !isMemberOfMultiMachineCluster(paths)) throw new UnderstudyError('no-cluster', { path: paths.root });
   if (member) await requireMemberCanRestore(member);
   for (const warning of await describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
@@ -125,9 +129,10 @@ export async function run(context: CommandContext, options: RestoreCommandOption
 
 async function prepareRestore(
   context: CommandContext,
-  { to, before, backup, json }: RestoreCommandOptions,
+  options: RestoreCommandOptions,
   { paths, signal, member }: { paths: ClusterPaths; signal: AbortSignal; member: ServiceSettings | null },
 ): Promise<PreparedRestore> {
+  const { to, backup, json } = options;
   const { settings } = member ?? (await loadCommandSettings(context, 'restore'));
   const view = createProgressView(context.terminal);
   const stageOptions = {
@@ -138,7 +143,7 @@ async function prepareRestore(
   };
   try {
     return to === undefined
-      ? await prepareRestoreBeforeDrop(paths, before!, backup, stageOptions)
+      ? await prepareRestoreBefore({ paths, member, keyFile: settings.backups.keyFile }, options, stageOptions)
       : await prepareRestoreToTarget(
           await planRestore(paths, settings.backups.keyFile, parseRecoveryTargetOption(to, '--to', 'restore'), backup),
           stageOptions,
@@ -174,15 +179,6 @@ async function stopClusterAndSwapData(
 const badOption = (option: string, why: string): UnderstudyError =>
   new UnderstudyError('bad-option', { option, why, command: 'restore' });
 
-function requireDropTable(statement: string): NonNullable<ReturnType<typeof parseDropTable>> {
-  const table = parseDropTable(statement);
-  if (table !== null) return table;
-  throw badOption(
-    '--before',
-    'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
-  );
-}
-
 interface PreparedRestore {
   readonly plan: RestorePlan;
   readonly staged: StagedRestore;
@@ -198,25 +194,20 @@ async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRest
   };
 }
 
-/**
- * Restores into the staging directory, up to the moment just before a table was dropped. The drop may be too recent to
- * be in the archive, so `planRestoreToLatest` first waits for a running cluster to archive its newest commits.
- */
-async function prepareRestoreBeforeDrop(
-  paths: ClusterPaths,
-  statement: string,
-  backupId: string | undefined,
+async function prepareRestoreBefore(
+  cluster: ArchivedCluster,
+  options: BeforeOptions,
   stageOptions: StageRestoreOptions,
 ): Promise<PreparedRestore> {
-  const table = requireDropTable(statement);
-  const latestPlan = await planRestoreToLatest(paths, stageOptions.settings.backups.keyFile, backupId);
-  const { plan, staged, relationDrop } = await stageRestoreBeforeDrop(latestPlan, table, stageOptions);
-  const droppedAt = new Date(relationDrop.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
-  return {
-    plan,
-    staged,
-    description: `${relationDrop.xid === null ? 'A prepared transaction' : `Transaction ${relationDrop.xid}`} dropped ${table.name} at ${droppedAt}. The data of the moment before it is ready.`,
-  };
+  const statement = parseBeforeOption(options, 'restore')!;
+  const { plan, removal } = await planRestoreBefore(cluster, options, {
+    ...stageOptions,
+    statement,
+    momentOption: '--to',
+  });
+  const { staged, database } = await stageRestoreBeforeRemoval(plan, statement, removal, stageOptions);
+  const change = describeRemoval(statement, { ...removal, database });
+  return { plan, staged, description: `${change} The data of the moment before it is ready, for all databases.` };
 }
 
 function describeRestoreSteps({ origin, paths }: RestorePlan): readonly string[] {

@@ -19,7 +19,7 @@ export interface ServiceOptions extends CommonCliOptions {
 export async function loadServiceConfig(
   context: CommandContext,
   options: ServiceOptions,
-  command: 'member' | 'proxy' | 'restore' | 'fork',
+  command: 'member' | 'proxy' | 'restore' | 'fork' | 'backup extract',
 ): Promise<ServiceSettings> {
   const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
   if (!file)

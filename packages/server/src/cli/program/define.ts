@@ -43,6 +43,11 @@ export const FROM_PLAIN_OPTION = [
   'the archive in --from is not encrypted, although the new cluster has a key file for its own',
 ] as const;
 
+export const BEFORE_OPTION = [
+  '--before <statement>',
+  "the moment before 'drop table NAME', 'drop schema NAME', 'drop database NAME' or 'truncate NAME'",
+] as const;
+
 export const BACKUP_OPTION = [
   '--backup <id>',
   'the base backup to start from, as `backup list` names it (default: the newest that works)',

@@ -3,6 +3,7 @@
 import { type Command, Option } from 'commander';
 import {
   BACKUP_OPTION,
+  BEFORE_OPTION,
   type DefineCommand,
   DRY_RUN_OPTION,
   FROM_PLAIN_OPTION,
@@ -108,7 +109,6 @@ The result has everything that was committed by then, and nothing that was commi
     () => import('../commands/restore.ts'),
   )
     .option('--to <time>', 'the moment to go back to')
-    .option('--before <statement>', "the moment before a table was dropped: --before 'drop table orders'")
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION)
     .addHelpText(
@@ -128,13 +128,20 @@ again. The current data is kept, and the command says where.`,
     'Make a copy of the cluster as it was at an earlier moment, to look at it or to try things.',
     () => import('../commands/fork.ts'),
   )
-    .option('--at <time>', 'the moment (default: the newest)', 'latest')
+    .option('--at <time>', 'the moment (default: the newest)')
+    .option('--port <port>', "the copy's port (default: the first free one from 6432)")
     .option('--into <dir>', 'directory of the copy (default: next to the cluster)')
     .addHelpText(
       'after',
-      `${timeHelp}\n\nThe copy has the cluster's PostgreSQL version and settings, and its own ports and passwords. Its background\nworkers, scheduled jobs, subscriptions and archiving are off, so that it does not affect the cluster.`,
+      `${timeHelp}\n\nThe copy has the cluster's PostgreSQL version, and the passwords, access rules and settings of that\nmoment. Only the generated superuser's login differs: \`understudy url\` prints it. The copy's background\nworkers, scheduled jobs, subscriptions and archiving are off, so that it does not affect the cluster.`,
     );
   restore.option('--config <file>', "on several machines: the configuration file of the primary's member");
   fork.option('--config <file>', "on several machines: the configuration file of this machine's member");
-  for (const command of [restore, fork]) hideRemoteClusterOptions(command.option(...BACKUP_OPTION));
+  for (const command of [restore, fork])
+    hideRemoteClusterOptions(
+      command
+        .option(...BEFORE_OPTION)
+        .option('--database <name>', 'look for the statement of --before only in this database')
+        .option(...BACKUP_OPTION),
+    );
 }
