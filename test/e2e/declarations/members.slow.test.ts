@@ -51,6 +51,20 @@ const waitForRecord = (on: MemberService, source: string, role: string) =>
   });
 
 describe.runIf(has('etcd'))('on several machines', () => {
+  test("G14: every member's status has an alarm until one member's declarations are applied", async () => {
+    const { start } = await prepare();
+    const n1 = await start('n1', { initialMembers: 2 });
+    const n2 = await start('n2', { initialMembers: 2 });
+    await n1.waitForStatus('a healthy cluster', ({ verdict }) => verdict === 'healthy');
+    configure(n2, { roles: { person: { logn: false } } });
+    const status = await n1.waitForStatus('the alarm', ({ alarms }) =>
+      alarms.some(({ code, member }) => code === 'declarations-not-applied' && member === 'n2'),
+    );
+    expect(status.verdict).toBe('degraded');
+    configure(n2, { roles: { person: { login: false } } });
+    await n1.waitForStatus('a healthy cluster', ({ verdict }) => verdict === 'healthy');
+  });
+
   test("G16: a member's older or later file undoes no change", async () => {
     const { directory, start } = await prepare();
     const older = { app: { connectionLimit: 1 }, person: {} };

@@ -7,7 +7,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import { startCluster } from '../../../packages/server/src/testing/index.ts';
 import { TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { expectSuccess, run } from '../../support/program.ts';
-import { Applier } from './harness.ts';
+import { Applier, PASSWORD } from './harness.ts';
 
 async function prepare() {
   const cluster = await TestCluster.prepare();
@@ -61,12 +61,40 @@ roles:
   expect(await applier.query({}, "SELECT FROM pg_roles WHERE rolname = 'intern'")).toEqual([]);
 
   rmSync(join(cluster.parent, 'password'));
-  expect(await up(file(9, 'typo: { logn: false }'))).toMatch(
+  const withNewRules = (text: string): string => text.replace('all all all', 'all all 127.0.0.1/32');
+  expect(await up(withNewRules(file(9, 'typo: { logn: false }')))).toMatch(
     /line 7: roles.app.passwordFile gives no password[^]*line 9: roles.typo.logn/,
   );
   expect(await applier.query({}, "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'app'")).toEqual([
     { rolconnlimit: 7 },
   ]);
+
+  // The status must not say healthy, and the rules that the mistake has held up follow its correction.
+  const { code, stdout } = await cluster.command('status');
+  expect(code).toBe(3);
+  expect(stdout).toMatch(/not applied[^]*roles.typo.logn/);
+  for (const path of ['status', 'events'])
+    expect(await (await fetch(`http://127.0.0.1:${cluster.httpPort}/${path}`)).text()).not.toContain('typo');
+  applier.write('password', PASSWORD);
+  applier.write('understudy.yaml', `replicas: 0\n${withNewRules(file(9))}`);
+  await cluster.waitUntilHealthy();
+  expect((await cluster.command('config', 'access', 'get')).stdout).toContain('127.0.0.1/32');
+});
+
+test('a declaration is new again after a file without any', { tags: ['slow'] }, async () => {
+  const { applier, up } = await prepare();
+  const file = (limit: number) => `roles: { staff: , person: { connectionLimit: ${limit}, memberOf: [staff] } }`;
+  const read = () =>
+    applier.query(
+      {},
+      "SELECT rolconnlimit, pg_has_role(oid, 'staff', 'member') AS member FROM pg_roles WHERE rolname = 'person'",
+    );
+  await up(file(1));
+  await applier.apply(file(2));
+  await up('');
+  expect(await read()).toEqual([{ rolconnlimit: 2, member: true }]);
+  await up(file(1));
+  expect(await read()).toEqual([{ rolconnlimit: 1, member: true }]);
 });
 
 test('G16: a start follows neither an owner that was changed by hand nor a file that was superseded', async () => {

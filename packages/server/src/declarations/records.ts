@@ -67,7 +67,8 @@ export async function writeRecords(
   { history }: Records,
   start: Start | undefined,
 ): Promise<void> {
-  if (records.size === 0 && start === undefined) return;
+  // A cluster whose files have never declared anything gets no table.
+  if (records.size === 0 && (start === undefined || (history?.isFirst && items.size === 0))) return;
   await connection.query(CREATE_SQL);
   await connection.client.query(SUPERSEDE_SQL, [[...records.keys()]]);
   await connection.query(PRUNE_SQL);

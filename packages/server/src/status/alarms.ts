@@ -40,7 +40,9 @@ export function listOtherAlarms(inputs: StatusInputs, members: readonly MemberSt
   for (const alarm of inputs.supervisorAlarms ?? []) {
     const member = members.find(({ id }) => id === alarm.member);
     // The advice for unreadable data depends on the member's last report being out of date.
-    if (member && (alarm.code !== 'data-unreadable' || member.state === 'unreachable')) alarms.push(alarm);
+    const applies = member && (alarm.code !== 'data-unreadable' || member.state === 'unreachable');
+    // The file of `understudy up` belongs to no member.
+    if (applies || alarm.member === '') alarms.push(alarm);
   }
   for (const { id, state: memberState } of members) {
     // The last report of a former primary is about a role that it no longer has.

@@ -1,5 +1,5 @@
 // Applies what has changed in the declarations of a service's own file: when it starts, and for a member also later.
-// Failures become events, and never stop the service.
+// A failure raises an alarm until an attempt succeeds, and never stops the service.
 
 import { backoffMs, type UnsavedEvent } from '@understudy/core/cluster';
 import { type Items, toPasswordItemId } from '@understudy/core/declarations';
@@ -8,6 +8,7 @@ import type { StatusDocument } from '../api/types.ts';
 import { type DeclaredFile, toDeclarationsError } from '../declarations/file.ts';
 import type { OperationRunner } from '../operations/operation-runner.ts';
 import type { ApplicationSettings } from '../settings/service.ts';
+import type { AlarmSetter } from '../status/alarms.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 
 const CHECK_INTERVAL_MS = 5000;
@@ -30,13 +31,16 @@ export interface DeclarationSyncDeps {
   /** See `StartHistory.onlyRecords`. */
   readonly onlyRecords?: boolean;
   readonly onEvent: (event: UnsavedEvent) => void;
+  readonly setAlarm: AlarmSetter;
+  /** Applies access rules that are still due. It is a part of each attempt with a file that has no mistakes. */
+  readonly applyRules?: (declared: DeclaredFile) => Promise<void>;
   /** Called after each attempt, and whenever none can be made. */
   readonly onSettled?: () => void;
 }
 
 /** Runs until `signal` aborts. For `understudy up`, it ends with the first success. */
 export async function runDeclarationSync(deps: DeclarationSyncDeps, signal: AbortSignal): Promise<void> {
-  const { member, operator, read, onEvent, onSettled } = deps;
+  const { member, operator, read, onEvent, setAlarm, applyRules, onSettled } = deps;
   let attempt = { key: '', failures: 0, dueAtMs: 0, error: '' };
   let wasComplete = true;
   // An extension can be added only while all members run.
@@ -59,18 +63,31 @@ export async function runDeclarationSync(deps: DeclarationSyncDeps, signal: Abor
     const declared = await read().catch(() => null);
     const key = declared
       ? JSON.stringify(
-          [declared.roles, declared.databases, declared.passwords, declared.problems].map(each => [...each]),
+          [declared.roles, declared.databases, declared.passwords, declared.problems, [declared.accessRules]].map(
+            each => [...each],
+          ),
         )
       : attempt.key;
     if (key !== attempt.key) attempt = { key, failures: 0, dueAtMs: 0, error: '' };
     if (declared && performance.now() >= attempt.dueAtMs)
       try {
-        await applyChanges(deps, declared, signal);
+        // Both parts can lock somebody out, so the failure of one must not hold up the other.
+        await applyChanges(deps, declared, signal).finally(
+          () => declared.problems.length === 0 && applyRules?.(declared),
+        );
         attempt.dueAtMs = Number.POSITIVE_INFINITY;
+        setAlarm('declarations-not-applied', member ?? '', null);
       } catch (error) {
-        const message = `The declarations are not applied yet. ${(error as Error).message}`;
-        if (message !== attempt.error && !signal.aborted) onEvent(createUnsavedEvent('action-failed', member, message));
-        attempt.error = message;
+        const why = (error as Error).message;
+        // An attempt with an empty file only updates the records, so its failure leaves nothing unapplied.
+        if (isEmpty(declared) && declared.problems.length === 0 && !(applyRules && declared.accessRules !== null))
+          setAlarm('declarations-not-applied', member ?? '', null);
+        else if (why !== attempt.error && !signal.aborted) {
+          const event = createUnsavedEvent('action-failed', member, `The declarations are not applied yet. ${why}`);
+          onEvent({ ...event, inputs: { namesObjects: true } });
+          setAlarm('declarations-not-applied', member ?? '', { why });
+        }
+        attempt.error = why;
         attempt.dueAtMs = performance.now() + backoffMs(attempt.failures++, CHECK_INTERVAL_MS, MAX_RETRY_MS);
       }
     onSettled?.();
@@ -78,15 +95,14 @@ export async function runDeclarationSync(deps: DeclarationSyncDeps, signal: Abor
   }
 }
 
+const isEmpty = ({ roles, databases }: DeclaredFile): boolean => roles.size + databases.size === 0;
+
 async function applyChanges(
   { member, operator, application, onlyRecords, onEvent }: DeclarationSyncDeps,
   declared: DeclaredFile,
   signal: AbortSignal,
 ): Promise<void> {
-  if (declared.roles.size + declared.databases.size === 0) {
-    if (declared.problems.length > 0) throw toDeclarationsError(declared.file, declared.problems);
-    return;
-  }
+  if (isEmpty(declared) && declared.problems.length > 0) throw toDeclarationsError(declared.file, declared.problems);
   // A cluster of format 1 has this record of the application's password in its state.
   const { applicationVerifier } = operator.state();
   const initialItems: Items | undefined =
@@ -127,7 +143,7 @@ export function withApplication(
     declared.roles.get(user),
     declared.databases.get(database),
   ];
-  const isEmpty = password === '' && !declared.passwords.has(user);
+  const isPasswordEmpty = password === '' && !declared.passwords.has(user);
   return {
     ...declared,
     roles: new Map(declared.roles).set(user, role),
@@ -138,7 +154,7 @@ export function withApplication(
     passwords: new Map([[user, password], ...declared.passwords]),
     problems: [
       ...declared.problems,
-      ...(isEmpty ? [{ path: ['application', 'passwordFile'], message: 'is empty' }] : []),
+      ...(isPasswordEmpty ? [{ path: ['application', 'passwordFile'], message: 'is empty' }] : []),
     ],
   };
 }

@@ -237,9 +237,9 @@ export async function superviseMember(
     };
     return withApplication(await loadDeclaredFile(file, sources), application);
   };
-  const { operator } = supervisor;
+  const { operator, setAlarm } = supervisor;
   void runDeclarationSync(
-    { member: name, operator, read: readDeclared, application: config.application, onEvent },
+    { member: name, operator, read: readDeclared, application: config.application, onEvent, setAlarm },
     ended.signal,
   );
   reloadOnSignalOrFileChange(

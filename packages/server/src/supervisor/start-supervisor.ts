@@ -5,12 +5,13 @@ import { isAccessible } from '@understudy/os';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
-import { loadDeclaredFile, toDeclarationsError } from '../declarations/file.ts';
+import { type DeclaredFile, loadDeclaredFile, toDeclarationsError } from '../declarations/file.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import { withoutUnsupportedSettings } from '../provision/upgrade/settings.ts';
+import { readConfigFile } from '../settings/file.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
 import { createRulesDifferEvent, runDeclarationSync, SOURCE_OF_UP } from './declaration-sync.ts';
@@ -118,24 +119,44 @@ export async function startSupervisor(
     options.progress({ kind: 'step', step: 'ready', state: 'warning', message: event.message });
   };
   const onlyRecords = options.origin?.kind === 'archive' && options.origin.purpose?.kind === 'fork';
+  const { operator, setAlarm } = supervisor;
+  let areRulesDue = true;
+  const applyRules = async ({ accessRules, file }: DeclaredFile): Promise<void> => {
+    const start = { source: SOURCE_OF_UP, onlyRecords };
+    if (areRulesDue && accessRules !== null)
+      if (await operator.access.applyConfigured(start, accessRules, ACCESS_RULES_TIMEOUT_MS))
+        onEvent(createRulesDifferEvent(null, file.path));
+    areRulesDue = false;
+  };
   // The rules are stored before the router admits anybody. After a mistake they might admit only missing roles.
-  if (declared !== null && declared.accessRules !== null && (isNewCluster || declared.problems.length === 0))
-    await supervisor.operator.access
-      .applyConfigured({ source: SOURCE_OF_UP, onlyRecords }, declared.accessRules, ACCESS_RULES_TIMEOUT_MS)
-      .then(
-        differs => differs && onEvent(createRulesDifferEvent(null, declared.file.path)),
-        ({ message }: Error) =>
-          onEvent(createUnsavedEvent('action-failed', null, `The access rules are not applied. ${message}`)),
-      );
+  if (declared !== null && declared.accessRules !== null)
+    try {
+      if (!isNewCluster && declared.problems.length > 0) throw toDeclarationsError(declared.file, declared.problems);
+      await applyRules(declared);
+    } catch (error) {
+      // The sync raises this alarm too, but not while the cluster is paused, a standby, or without a primary.
+      setAlarm('declarations-not-applied', '', { why: (error as Error).message });
+    }
   await supervisor.start().finally(discardSpares);
   const { promise: whenDeclared, resolve: onSettled } = Promise.withResolvers<void>();
   const ended = new AbortController();
   void supervisor.whenStopped.then(() => ended.abort());
-  // A later change of the file waits for `understudy apply`, so that it can be previewed.
-  if (hasObjects || declared?.problems.length) {
-    const read = () => loadDeclaredFile(declared.file, { cwd: process.cwd(), env: process.env });
+  // Without a failure, a later change of the file waits for `understudy apply`, so that it can be previewed.
+  // An existing cluster also has to record that its file no longer declares anything.
+  if (
+    declared !== null &&
+    (hasObjects || declared.accessRules !== null || declared.problems.length > 0 || !isNewCluster)
+  ) {
+    let { file } = declared;
+    const read = async (): Promise<DeclaredFile> => {
+      const cwd = process.cwd();
+      // The correction of a mistake must not need a restart.
+      if (supervisor.ownAlarms.some(({ code }) => code === 'declarations-not-applied'))
+        file = (await readConfigFile(cwd, file.path).catch(() => null)) ?? file;
+      return await loadDeclaredFile(file, { cwd, env: process.env });
+    };
     void runDeclarationSync(
-      { member: null, operator: supervisor.operator, read, onlyRecords, onEvent, onSettled },
+      { member: null, operator, read, onlyRecords, onEvent, setAlarm, applyRules, onSettled },
       ended.signal,
     ).finally(onSettled);
   } else onSettled();

@@ -161,7 +161,7 @@ export class Supervisor {
     this.#upgrade = new MajorUpgradeRunner(options, {
       view: this.#view,
       status: () => this.status(),
-      setAlarm: this.#setAlarm,
+      setAlarm: this.setAlarm,
       operatorSettings: () => this.#postgresReloader.current,
       stopMember: async id => {
         await this.#pendingWork.get(id);
@@ -253,7 +253,7 @@ export class Supervisor {
     return [...this.#ownAlarms.values()];
   }
 
-  readonly #setAlarm: AlarmSetter = (code, member, details) => {
+  readonly setAlarm: AlarmSetter = (code, member, details) => {
     if (details === null) this.#ownAlarms.delete(`${code} ${member}`);
     else this.#ownAlarms.set(`${code} ${member}`, { code, member, details });
   };
@@ -563,7 +563,7 @@ export class Supervisor {
           postgres: this.#postgresReloader.current,
         },
         onEvent: event => this.#emit(event),
-        setAlarm: this.#setAlarm,
+        setAlarm: this.setAlarm,
         onReport: report => this.#recordReport(report),
         onObstacle: this.#onObstacle,
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
@@ -595,14 +595,14 @@ export class Supervisor {
   #completeRestore(id: MemberId, timeline: number): void {
     const swap = async (directory: string): Promise<void> => {
       await swapInMemberData(this.#options.account, directory, timeline);
-      this.#setAlarm('restore-stalled', id, null);
+      this.setAlarm('restore-stalled', id, null);
       const { previous } = restorePaths(directory, timeline);
       this.#emit(
         createUnsavedEvent('cluster-restored', id, `${id} has the restored data. Its previous data is in ${previous}.`),
       );
     };
     this.#withMemberStopped(id, swap, SWAP_RETRY_MS).catch((error: Error) =>
-      this.#setAlarm('restore-stalled', id, { why: error.message }),
+      this.setAlarm('restore-stalled', id, { why: error.message }),
     );
   }
 

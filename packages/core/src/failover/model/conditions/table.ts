@@ -60,6 +60,13 @@ const SUPERVISOR_ALARMS = {
     remedy: 'Remove the cause; the step is retried automatically.',
     cleared: 'The major upgrade no longer waits for the step "{step}".',
   },
+  'declarations-not-applied': {
+    problem: 'The roles, databases or access rules that the file of {member} declares are not applied.',
+    effect: 'Writes and reads work, but a role that the file locks out may still log in, and a new one may be missing.',
+    remedy:
+      'Remove the cause. A changed file is tried within seconds, and an unchanged one at intervals of up to ten minutes. A paused cluster waits.',
+    cleared: 'The declarations in the file of {member} are applied.',
+  },
   'connections-exhausted': {
     problem: 'Clients wait in vain for a connection from the router to {member}.',
     effect: 'Their reads and writes fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
