@@ -277,7 +277,7 @@ export async function readFinalLists(connectionString: string): Promise<Readonly
 }
 
 export async function fetchAllEvents(cluster: TestCluster): Promise<readonly ClusterEvent[]> {
-  const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=2000`);
+  const response = await cluster.get('/events?limit=2000');
   return ((await response.json()) as { events: ClusterEvent[] }).events;
 }
 

@@ -8,6 +8,8 @@ import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { createLocalClient, inspectLocalCluster } from '../../packages/server/src/cli/client/target.ts';
+import { clusterPaths } from '../../packages/server/src/cluster-dir/paths.ts';
+import { readRuntimeFile } from '../../packages/server/src/cluster-dir/runtime-file.ts';
 import { ClusterControls } from '../../packages/server/src/testing/controls.ts';
 import { createTemporaryCluster, type TemporaryCluster } from '../../packages/server/src/testing/temporary-cluster.ts';
 import { freePort } from './free-port.ts';
@@ -109,9 +111,14 @@ export class TestCluster extends ClusterControls {
     return outcome;
   }
 
+  /** Sends a GET request to the API with the token, without which alarms and events lack some details. */
+  get(path: string): Promise<Response> {
+    const token = readRuntimeFile(clusterPaths(this.data).runtimeFile)?.token;
+    return fetch(`http://127.0.0.1:${this.httpPort}${path}`, { headers: { authorization: `Bearer ${token}` } });
+  }
+
   async status(): Promise<StatusDocument> {
-    const response = await fetch(`http://127.0.0.1:${this.httpPort}/status`);
-    return (await response.json()) as StatusDocument;
+    return (await (await this.get('/status')).json()) as StatusDocument;
   }
 
   /** Waits for a status that satisfies `matches`, and returns it. */

@@ -81,7 +81,8 @@ export class MemberService {
   /** Waits until the status that this member reports satisfies `matches`. */
   waitForStatus(description: string, matches: (status: StatusDocument) => boolean): Promise<StatusDocument> {
     const fetchStatus = async (): Promise<StatusDocument> => {
-      const response = await fetch(`http://127.0.0.1:${this.httpPort}/status`);
+      const headers = { authorization: `Bearer ${this.#secrets.token}` };
+      const response = await fetch(`http://127.0.0.1:${this.httpPort}/status`, { headers });
       if (!response.ok) throw new Error(`the status was answered with ${response.status}`);
       return (await response.json()) as StatusDocument;
     };

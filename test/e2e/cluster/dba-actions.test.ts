@@ -158,7 +158,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     process.kill(postmasterPid!, 'SIGKILL');
     await until('a query hits the corrupt page, and it is reported', async () => {
       await onReplica('SELECT count(*) FROM d').catch(() => undefined);
-      const events = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=2000`);
+      const events = await cluster.get('/events?limit=2000');
       return /Block 10 of public\.d in database shop/.test(await events.text()) ? true : null;
     });
     await until('the table is readable again', () =>

@@ -94,8 +94,7 @@ describe('PostgreSQL settings and rolling restarts', () => {
   it('keeps the current settings when PostgreSQL rejects a value', async () => {
     configure({ work_mem: '16 bananas' });
     const refusal = /invalid value for parameter \\?"work_mem\\?"/;
-    const events = async (): Promise<string> =>
-      (await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`)).text();
+    const events = async (): Promise<string> => (await cluster.get('/events?limit=1000')).text();
     await until('the refusal', async () => refusal.test(await events()));
     expect(await currentSettings()).toEqual({ work_mem: '16MB', max_connections: '240' });
   });

@@ -27,7 +27,7 @@ async function changeReplicaFile(name: string, change: (path: string) => void): 
 
 const waitForEvent = (text: string): Promise<string> =>
   until(`an event with ${text}`, async () => {
-    const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
+    const response = await cluster.get('/events?limit=1000');
     const { events } = (await response.json()) as { events: ClusterEvent[] };
     return events.find(({ message }) => message.includes(text))?.message ?? null;
   });

@@ -42,7 +42,7 @@ describe('durability of commits', () => {
   }
 
   async function events(): Promise<ClusterEvent[]> {
-    const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
+    const response = await cluster.get('/events?limit=1000');
     return ((await response.json()) as { events: ClusterEvent[] }).events;
   }
 

@@ -235,7 +235,7 @@ describe('several workers act as one proxy', () => {
 
   it('reloads settings on a file change or SIGHUP without losing a client, and reports invalid ones without applying them', async () => {
     const events = async (): Promise<string[]> => {
-      const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
+      const response = await cluster.get('/events?limit=1000');
       return ((await response.json()) as { events: { kind: string; message: string }[] }).events
         .filter(({ kind }) => kind === 'settings-reloaded' || kind === 'router-warning')
         .map(({ message }) => message);

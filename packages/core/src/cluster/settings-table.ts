@@ -39,7 +39,7 @@ export const SETTINGS_TABLE = {
     default: 'auto',
     scope: 'start',
     description:
-      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks never need it.',
+      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks never need it. Plans, and the names of tables and roles in alarms and events, need it unless this is open.',
   },
   memberPort: {
     type: { min: 0, max: 65_535 },

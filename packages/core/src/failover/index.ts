@@ -30,6 +30,7 @@ export type * from './model/action.ts';
 export * from './model/conditions/advice.ts';
 export * from './model/conditions/agent-alarms.ts';
 export { type AlarmDetails, fillPlaceholders, formatAlarm } from './model/conditions/condition.ts';
+export * from './model/conditions/object-names.ts';
 export * from './model/conditions/table.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, getHighestTerm, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';

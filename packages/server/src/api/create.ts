@@ -8,6 +8,7 @@ import {
   type Settings,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { hideNamesInAlarm, hideNamesInEvent } from '@understudy/core/failover';
 import { isLoopback } from '@understudy/core/routing';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
@@ -17,7 +18,7 @@ import { addActivityRoutes } from './activity.ts';
 import { addDashboardRoutes } from './dashboard.ts';
 import { addDeclarationRoutes } from './declarations.ts';
 import { addErrorHandlers, toErrorResponse } from './errors.ts';
-import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
+import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, type EventSource, MAX_EVENTS_PER_RESPONSE } from './events.ts';
 import { addExtensionRoutes } from './extensions.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
@@ -176,9 +177,13 @@ const eventsQuerySchema = z.strictObject({
 const KEEP_ALIVE_MS = 15_000;
 
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
+  const hasToken = (c: Context): boolean => isBearerToken(c.req.header('authorization'), facade.token);
+  // Any local user can reach a loopback address, including those who may not log in to a database.
+  const showsNames = (c: Context): boolean => options.reads === 'open' || hasToken(c);
   app.get('/status', c => {
     const status = withoutRouterPassword(facade.status());
-    return c.json(isBearerToken(c.req.header('authorization'), facade.token) ? status : withoutStatements(status));
+    const alarms = showsNames(c) ? status.alarms : status.alarms.map(hideNamesInAlarm);
+    return c.json({ ...(hasToken(c) ? status : withoutStatements(status)), alarms });
   });
   // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
@@ -191,11 +196,19 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/history', c =>
     c.json({ terms: facade.state().history.map(record => ({ ...record, timing: computeFailoverTiming(record) })) }),
   );
-  app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
-  // The dry run of a demotion sends the replication password to a server that the request names. That of a rollback
-  // writes to the cluster state.
+  const eventsWithoutNames: EventSource = {
+    eventsAfter: (afterId, limit) => facade.eventsAfter(afterId, limit).map(hideNamesInEvent),
+    subscribe: listener => facade.subscribe(listener),
+  };
+  app.get('/events', c =>
+    respondWithEvents(c, showsNames(c) ? facade : eventsWithoutNames, options.keepAliveMs ?? KEEP_ALIVE_MS),
+  );
+  // A plan can name tables. The dry run of a demotion also sends the replication password to a server that the request
+  // names, and that of a rollback writes to the cluster state.
   app.get('/plan', (c, next) =>
-    ['demote', 'rollback-upgrade'].includes(c.req.query('kind') ?? '') ? requireToken(facade)(c, next) : next(),
+    showsNames(c) && !['demote', 'rollback-upgrade'].includes(c.req.query('kind') ?? '')
+      ? next()
+      : requireToken(facade)(c, next),
   );
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
@@ -304,7 +317,7 @@ function toOperationRequest(member: string | null, query: z.infer<typeof planQue
   }
 }
 
-function respondWithEvents(c: Context, facade: ClusterFacade, keepAliveMs: number): Response {
+function respondWithEvents(c: Context, facade: EventSource, keepAliveMs: number): Response {
   const { after, limit = DEFAULT_EVENTS_PER_RESPONSE } = validateRequest(eventsQuerySchema, c.req.query());
   const lastEventId = Number(c.req.header('last-event-id') ?? Number.NaN);
   const afterId = Number.isSafeInteger(lastEventId) ? lastEventId : (after ?? null);

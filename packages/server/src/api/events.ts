@@ -9,6 +9,8 @@ export const MAX_EVENTS_PER_RESPONSE = 2000;
 /** Number of events returned if the request has no `limit`. */
 export const DEFAULT_EVENTS_PER_RESPONSE = 100;
 
+export type EventSource = Pick<ClusterFacade, 'eventsAfter' | 'subscribe'>;
+
 export interface EventStreamOptions {
   /** Resume after this event ID. If null, start with the latest `limit` events. */
   readonly afterId: number | null;
@@ -24,7 +26,7 @@ export interface EventStreamOptions {
  * previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues with that
  * oldest event.
  */
-export function createEventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
+export function createEventStream(facade: EventSource, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
   const wakeup = new WakeSignal();
   let closed = false;

@@ -138,7 +138,7 @@ function readOnlyPaths(): Json {
     ),
     '/history': get('How each term came to be.', jsonResponse('History', 'The last terms.')),
     '/plan': get(
-      'What an operation would do now. Touches nothing. For demote, needs the token.',
+      'What an operation would do now. Touches nothing. Needs the token, unless httpReads is open and the kind is neither demote nor rollback-upgrade.',
       jsonResponse('Plan', 'The plan.'),
       [
         {

@@ -97,6 +97,13 @@ export class UnloggedTablePreserver {
 
   #emit(message: string): void {
     const term = this.#context.state.rule?.term ?? null;
-    this.#events.append({ atMs: Date.now(), kind: 'decision', member: null, term, message, inputs: {} });
+    this.#events.append({
+      atMs: Date.now(),
+      kind: 'decision',
+      member: null,
+      term,
+      message,
+      inputs: { namesObjects: true },
+    });
   }
 }

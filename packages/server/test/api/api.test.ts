@@ -543,7 +543,9 @@ describe('restarts and moves', () => {
   it('plans the steps, or gives the reason for a refusal', async () => {
     const { app, cluster } = setup();
     const plan = async (query: string): Promise<OperationPlanResponse> =>
-      (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as OperationPlanResponse;
+      (await (
+        await app.request(`/plan?${query}`, { headers: { ...TOKEN, host: 'localhost' } })
+      ).json()) as OperationPlanResponse;
     expect(await plan('kind=switchover')).toMatchObject({ member: 'n2' });
     const { members: specs } = threeMembers();
     cluster.specs = { ...specs, n3: { ...specs['n3']!, priority: 200 } };

@@ -24,11 +24,16 @@ import { checkFailover, checkSwitchover } from './primary-change.ts';
 import { decideRestartOnPrimary } from './restart-request.ts';
 
 /** Returns the decision to remove the pending request from the cluster state without carrying it out. */
-export function rejectOperatorRequest(view: AgentView, reason: string): AgentDecision {
+export function rejectOperatorRequest(
+  view: AgentView,
+  reason: string,
+  inputs: AgentDecision['inputs'] = {},
+): AgentDecision {
   const { intent } = view.state;
   return createStateChangeDecision({ ...view.state, intent: null }, reason, {
     intent: intent?.kind ?? null,
     to: getRequestedPrimary(intent),
+    ...inputs,
   });
 }
 
@@ -80,6 +85,7 @@ function handleSwitchoverRequest(
       rejectOperatorRequest(
         view,
         `Switchover refused: it would empty unlogged tables that are new, or were not found before: ${unloggedData}. Run the command again, or see --accept-data-loss.`,
+        { namesObjects: true },
       ),
     ];
   const { target } = check;

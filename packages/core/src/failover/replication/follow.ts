@@ -410,9 +410,7 @@ export function decideToCloneFromMember(
   return createDecision(
     { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields, ...fault },
     reason,
-    {
-      attempts,
-    },
+    { attempts, ...(fault.symptom !== undefined && { namesObjects: true }) },
   );
 }
 
