@@ -131,6 +131,7 @@ proxy:
 
 etcd:
   # Your own etcd, instead of the chart's three nodes. Set settings.cluster if several releases have the same name.
+  # A new cluster refuses http:// endpoints, unless settings.etcd.allowInsecure is true.
   endpoints: []
   # For your own etcd over HTTPS: a Secret with a client's tls.crt and tls.key, and etcd's ca.crt.
   clientSecret: ""

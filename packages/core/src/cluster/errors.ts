@@ -426,7 +426,7 @@ export const ERROR_CATALOG = {
   'api-untrusted': {
     message: 'The certificate of {url} is not trusted: {why}.',
     action:
-      'Pass the certificate authority of the cluster with --ca FILE or in UNDERSTUDY_CA. It is the `ca.crt` that `understudy init` wrote.',
+      'Pass the certificate authority of the cluster with --ca FILE or in UNDERSTUDY_CA. It is the `ca.crt` that `understudy init` wrote, or else tls/ca.crt in the data directory.',
     exit: 'error',
   },
   'api-refused': {
@@ -444,6 +444,12 @@ export const ERROR_CATALOG = {
     action:
       'The token is in secrets.json in the data directory. Commands find it with --data or in UNDERSTUDY_TOKEN; HTTP clients send `Authorization: Bearer TOKEN`.',
     exit: 'error',
+  },
+  'token-needs-tls': {
+    message: 'The request needs the token, which must not cross the network to {url} without TLS.',
+    action:
+      "Use https:// with the same port, and pass the authority of the API's certificate with --ca: tls/ca.crt in the data directory, or the `ca.crt` of `understudy init`. To use plain HTTP anyway, set UNDERSTUDY_HTTP_ALLOW_PLAIN=true for both the server and the command.",
+    exit: 'refused',
   },
   'test-action-failed': {
     message: 'The fault, snapshot or reset was not completed: {why}.',
@@ -656,6 +662,12 @@ export const ERROR_CATALOG = {
     action:
       'Nothing was touched. To copy that server into a cluster, start it and run `understudy up --from URL --data NEW_DIRECTORY`; see docs/operating/existing-servers.md.',
     exit: 'error',
+  },
+  'etcd-insecure': {
+    message: "With {path}, others could read and change the cluster's state in etcd, including secret settings: {why}.",
+    action:
+      'Use https:// endpoints with `etcd.ca`, and either `etcd.cert` and `etcd.key` or `etcd.user` and `etcd.passwordFile`. If only trusted machines can reach etcd and its network, set `etcd.allowInsecure: true`.',
+    exit: 'refused',
   },
   'etcd-shared': {
     message: 'etcd holds keys that do not belong to this cluster, such as {key}, so its access control was not set up.',

@@ -25,6 +25,13 @@ export const SERVICE_SETTINGS_TABLE = {
     scope: 'start',
     description: "Turns on etcd's authentication, with a restricted user for proxies. Refused beside others' keys.",
   },
+  'etcd.allowInsecure': {
+    type: 'boolean',
+    default: false,
+    scope: 'start',
+    description:
+      "Allows an etcd beyond loopback without TLS, or without a password or client certificate. Others can then read and change the cluster's state.",
+  },
   'machineTls.ca': {
     type: 'path',
     default: null,
@@ -37,7 +44,8 @@ export const SERVICE_SETTINGS_TABLE = {
     type: ['off', 'machine'],
     default: 'off',
     scope: 'start',
-    description: 'machine: the API uses HTTPS, with the certificate of `machineTls`.',
+    description:
+      'machine: the API uses only HTTPS, with the certificate of `machineTls`. off: it answers plain HTTP, and beyond loopback also HTTPS, which the token needs there.',
   },
   advertiseHost: {
     type: 'host',

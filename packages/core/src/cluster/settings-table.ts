@@ -41,6 +41,13 @@ export const SETTINGS_TABLE = {
     description:
       'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks never need it. Plans, and the names of tables and roles in alarms and events, need it unless this is open.',
   },
+  httpAllowPlain: {
+    type: 'boolean',
+    default: false,
+    scope: 'start',
+    description:
+      'The API accepts its token from other machines without TLS, such as from a proxy that ends TLS. With the variable, commands also send it that way.',
+  },
   memberPort: {
     type: { min: 0, max: 65_535 },
     default: 5433,

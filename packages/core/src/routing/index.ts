@@ -32,6 +32,7 @@ export * from './load-balancer.ts';
 export * from './outage.ts';
 export * from './overdue-reads.ts';
 export * from './placement.ts';
+export * from './plain-connections.ts';
 export * from './probes.ts';
 export * from './read-barrier.ts';
 export * from './replay-rate.ts';

@@ -8,6 +8,7 @@ import type { ErrorResponse } from './types.ts';
 /** HTTP statuses for specific errors. The status of every other error is derived from its CLI exit code. */
 const STATUS_OVERRIDES: Partial<Record<ErrorCode, HttpErrorStatus>> = {
   'bad-token': 401,
+  'token-needs-tls': 401,
   'cross-site': 403,
   'no-such-path': 404,
   'unknown-member': 404,

@@ -3,5 +3,5 @@
 export { createApi } from './create.ts';
 export { toErrorResponse } from './errors.ts';
 export type * from './facade.ts';
-export { type ApiServer, type ApiTlsCredentials, serveApi } from './serve.ts';
+export { type ApiServer, serveApi } from './serve.ts';
 export type * from './types.ts';

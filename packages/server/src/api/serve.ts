@@ -3,16 +3,24 @@
 import { createServer, type RequestListener, type Server } from 'node:http';
 import { createServer as createTlsServer, Server as TlsServer } from 'node:https';
 import type { AddressInfo, Socket } from 'node:net';
+import { createSecureContext, TLSSocket } from 'node:tls';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isLocalPeer } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { Hono } from 'hono';
 import { type ApiConnectionLimits, DEFAULT_API_CONNECTION_LIMITS, limitConnections } from './connection-limits.ts';
+import { acceptTlsToo, answerWithoutToken } from './optional-tls.ts';
 import { isBearerToken } from './security.ts';
 
 /** A certificate and its private key, in PEM format. */
 export interface ApiTlsCredentials {
   readonly cert: string;
   readonly key: string;
+}
+
+export interface ApiTls extends ApiTlsCredentials {
+  /** If this is set, the port also answers plain HTTP, and other machines can use that with or without the token. */
+  readonly plain?: 'with-token' | 'without-token' | undefined;
 }
 
 export interface ApiServer {
@@ -40,24 +48,32 @@ const CLOSE_GRACE_MS = 500;
 export async function serveApi(
   app: Hono,
   address: { readonly host: string; readonly port: number },
-  tls: ApiTlsCredentials | null = null,
+  tls: ApiTls | null = null,
   tokenSource: { readonly token: string } | null = null,
   limits: ApiConnectionLimits = DEFAULT_API_CONNECTION_LIMITS,
 ): Promise<ApiServer> {
+  const mayUseToken = (socket: Socket): boolean =>
+    tls?.plain !== 'without-token' || socket instanceof TLSSocket || isLocalPeer(socket);
+  const answer = (request: Request, env: { readonly incoming: { readonly socket: Socket } }) =>
+    mayUseToken(env.incoming.socket) ? app.fetch(request, env) : answerWithoutToken(app, request, env);
   // The adapter loads Node's implementation of fetch, which a cluster's start does not need.
   let adapter: Promise<RequestListener> | undefined;
   const listener: RequestListener = (request, response) => {
     // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
-    adapter ??= import('@hono/node-server').then(hono => hono.getRequestListener(app.fetch, { hostname: 'localhost' }));
+    adapter ??= import('@hono/node-server').then(hono => hono.getRequestListener(answer, { hostname: 'localhost' }));
     void adapter.then(handle => handle(request, response));
   };
-  const server: Server | TlsServer = tls === null ? createServer(listener) : createTlsServer({ ...tls }, listener);
+  const server: Server | TlsServer =
+    tls === null || tls.plain ? createServer(listener) : createTlsServer({ ...tls }, listener);
+  let context = tls?.plain ? createSecureContext(tls) : null;
+  if (context) acceptTlsToo(server, () => context!);
   server.requestTimeout = 30_000;
   server.headersTimeout = 10_000;
   limitConnections(
     server,
     limits,
-    ({ headers }) => tokenSource !== null && isBearerToken(headers.authorization, tokenSource.token),
+    ({ headers, socket }) =>
+      tokenSource !== null && mayUseToken(socket) && isBearerToken(headers.authorization, tokenSource.token),
   );
   // closeAllConnections() would miss a connection in its TLS handshake, and a client that polls could keep that open.
   const sockets = new Set<Socket>();
@@ -71,6 +87,7 @@ export async function serveApi(
     port: (server.address() as AddressInfo).port,
     replaceCertificate: next => {
       if (server instanceof TlsServer) server.setSecureContext({ ...next });
+      else context &&= createSecureContext(next);
     },
     close: () => close(server, sockets),
   };

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
-import { isAccessible } from '@understudy/os';
+import { isAccessible, SerialQueue } from '@understudy/os';
 import { chmod, mkdir, readFile } from '@understudy/os/fs';
 import { assertUsableCertificate, parseCertificates } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
@@ -24,17 +24,15 @@ export function isWildcardAddress(host: string): boolean {
  * `bad-certificate`.
  */
 export async function loadRouterTls(
-  { tls, host, cluster }: Settings,
+  settings: Settings,
   directory: string,
   nowMs: number,
 ): Promise<ClientTlsOptions | null> {
-  const { mode, cert, key, clientCa } = tls;
+  const { tls, host } = settings;
+  const { mode, cert, clientCa } = tls;
   const isTlsEnabled = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
   if (!isTlsEnabled) return null;
-  const keyPair: CertificateWithKey =
-    cert !== null && key !== null
-      ? { cert: await readPem(cert), key: await readPem(key) }
-      : await ensureGeneratedCertificate(directory, cluster, host, nowMs);
+  const keyPair = await loadRouterCertificate(settings, directory, nowMs);
   const tlsOptions = {
     ...keyPair,
     clientCa: clientCa === null ? null : await readPem(clientCa),
@@ -42,7 +40,6 @@ export async function loadRouterTls(
     required: mode === 'require',
   };
   try {
-    assertUsableCertificate(keyPair);
     if (tlsOptions.clientCa !== null && parseCertificates(tlsOptions.clientCa).length === 0)
       throw new Error(`${clientCa} holds no certificate`);
     createSecureContext({
@@ -58,6 +55,31 @@ export async function loadRouterTls(
     );
   }
   return tlsOptions;
+}
+
+/** The router and the API take turns, or the files could hold one's key and the other's certificate. */
+const generations = new SerialQueue();
+
+/** Returns the configured or generated certificate, even if the router offers no TLS. Throws `bad-certificate`. */
+export async function loadRouterCertificate(
+  { tls: { cert, key }, host, httpHost, cluster }: Settings,
+  directory: string,
+  nowMs: number,
+): Promise<CertificateWithKey> {
+  const keyPair =
+    cert !== null && key !== null
+      ? { cert: await readPem(cert), key: await readPem(key) }
+      : await generations.run(() => ensureGeneratedCertificate(directory, cluster, [host, httpHost], nowMs));
+  try {
+    assertUsableCertificate(keyPair);
+  } catch (error) {
+    throw new UnderstudyError(
+      'bad-certificate',
+      { path: cert ?? directory, why: (error as Error).message },
+      { cause: error },
+    );
+  }
+  return keyPair;
 }
 
 /** Returns the paths of the certificates that `loadRouterTls` uses. The files might not exist if TLS is off. */
@@ -88,7 +110,7 @@ async function readPem(path: string): Promise<string> {
 async function ensureGeneratedCertificate(
   directory: string,
   cluster: string,
-  host: string,
+  hosts: readonly string[],
   nowMs: number,
 ): Promise<CertificateWithKey> {
   const { createCertificateAuthority, issueRouterCertificate, getSubjectAltNames } = await import(
@@ -104,7 +126,7 @@ async function ensureGeneratedCertificate(
     () => true,
     () => createCertificateAuthority(cluster, nowMs),
   );
-  const names = listLocalNames(host);
+  const names = listLocalNames(hosts);
   return loadOrCreateCertificate(
     directory,
     'server',
@@ -135,11 +157,10 @@ async function loadOrCreateCertificate(
 }
 
 /** Returns the names and addresses by which clients may reach this machine. */
-function listLocalNames(host: string): readonly string[] {
+function listLocalNames(hosts: readonly string[]): readonly string[] {
   const addresses = Object.values(networkInterfaces()).flatMap(list =>
     (list ?? []).filter(a => a.scopeid === undefined || a.scopeid === 0),
   );
   const names = ['localhost', hostname(), '127.0.0.1', '::1', ...addresses.map(({ address }) => address)];
-  if (!isWildcardAddress(host)) names.push(host);
-  return [...new Set(names)];
+  return [...new Set([...names, ...hosts.filter(host => !isWildcardAddress(host))])];
 }

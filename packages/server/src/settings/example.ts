@@ -9,7 +9,7 @@ type ConfigKind = 'up' | 'member' | 'proxy';
 const NOT_LISTED =
   /^(cluster|data|host|replicas|user|password|database|init|standby\.secrets|name|secrets|(etcd|machineTls)\..*|httpTls|initialMembers|statefulSets)$/;
 
-const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
+const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP too, but not for the token.
 httpTls: machine
 `;
 

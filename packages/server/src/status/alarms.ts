@@ -100,6 +100,7 @@ function checkParts(
         raise('router-cut-off', server, { router: name && `The proxy ${name}`, why });
   for (const [name, { full }] of routers)
     if (full) raise('router-full', name || 'router', describeFullRouter(full, name));
+  for (const [name, why] of parts?.etcdExposures ?? []) raise('etcd-insecure', name, { why });
   for (const [name, why] of failedEtcdNodes) raise('etcd-node-down', name, { why });
 }
 

@@ -42,6 +42,8 @@ export interface ClusterParts {
   /** True if the cluster should have a proxy, and none is running. */
   readonly lacksProxy: boolean;
   readonly missingProxies: readonly string[];
+  /** The proxies whose use of etcd is insecure. */
+  readonly etcdExposures?: readonly (readonly [name: string, why: string])[];
   readonly failedEtcdNodes: readonly (readonly [name: string, why: string])[];
 }
 

@@ -10,6 +10,7 @@ import { clusterPaths } from '../cluster-dir/paths.ts';
 import { readProxySecretGenerations } from '../cluster-dir/secrets.ts';
 import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-copy.ts';
 import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { describeEtcdExposure } from '../provision/etcd-exposure.ts';
 import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { withClusterTimings } from '../settings/policy.ts';
 import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
@@ -43,6 +44,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     requireFeatures(store.current.state.requiredFeatures ?? [], [[name, software]]);
   requireKnownFeatures();
   const ownHost = findReachableHost(settings.host);
+  const etcdExposure = describeEtcdExposure(config);
   let router: RouterService | null = null;
   let drained: string | null = null;
   let lastProblem: string | null = null;
@@ -55,6 +57,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     const report: RouterReport = {
       host: advertiseHost ?? ownHost,
       ...(advertiseHost !== null && { ownHost }),
+      ...(etcdExposure !== null && { etcdExposure }),
       software,
       port: settings.port,
       drained,

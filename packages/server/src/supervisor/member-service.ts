@@ -27,6 +27,7 @@ import type { Logger } from '../log/log.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { etcdOptionsWithCurrentCertificates } from '../provision/etcd-certificate.ts';
+import { describeEtcdExposure } from '../provision/etcd-exposure.ts';
 import { joinCluster } from '../provision/membership.ts';
 import { buildServerDefaults } from '../provision/server-defaults.ts';
 import { initialStandbyClusterState } from '../provision/standby-source.ts';
@@ -133,7 +134,8 @@ export async function superviseMember(
           .filter(file => file !== null),
       etcd: async () => fetchEtcdNodeStatus(config.etcd.endpoints, await etcdOptionsWithCurrentCertificates(config)),
     },
-    apiTls: settings.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
+    apiTls: settings.httpTls === 'machine' ? machineTls : null,
+    warn,
     storeContact: () => ({
       member: name,
       ...store.contact,
@@ -160,6 +162,8 @@ export async function superviseMember(
   });
   const scaleDown: ScaleDown | undefined =
     config.statefulSets && new ScaleDown(name, config.statefulSets, supervisor.operator, warn);
+  const exposure = describeEtcdExposure(config);
+  if (exposure !== null) supervisor.setAlarm('etcd-insecure', name, { why: exposure });
   await supervisor.start();
 
   let lastDrainedId: string | null = null;

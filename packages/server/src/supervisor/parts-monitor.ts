@@ -30,9 +30,10 @@ export class PartsMonitor {
 
   get parts(): ClusterParts {
     const { proxies } = this.#store.current.state;
-    const { running, statuses } = this.#routers;
+    const { running, statuses, etcdExposures } = this.#routers;
     return {
       routers: statuses,
+      etcdExposures,
       lacksProxy: running.length === 0 && (this.#expectsProxy ?? proxies !== undefined),
       missingProxies: this.#getNextRoster([]).filter(name => !running.includes(name)),
       failedEtcdNodes: this.#failedEtcdNodes,

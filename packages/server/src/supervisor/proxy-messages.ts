@@ -141,6 +141,7 @@ const progressSchema = z.object({
     .object({ version: text, features: z.array(text) })
     .optional()
     .catch(undefined),
+  etcdExposure: text.optional().catch(undefined),
   isStopping: z.boolean().optional().catch(undefined),
   secretsGeneration: count.catch(0),
 });
@@ -160,6 +161,7 @@ export interface CheckedRouterReport {
   readonly address: { readonly host: string; readonly port: number } | null;
   readonly ownHost?: string | undefined;
   readonly drained: string | null;
+  readonly etcdExposure?: string | undefined;
   readonly isStopping?: boolean | undefined;
   readonly status: RouterStatus;
   readonly software?: Software | undefined;

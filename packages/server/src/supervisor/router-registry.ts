@@ -33,6 +33,8 @@ export interface RouterReport {
   readonly status: RouterStatus;
   /** True once the proxy has been asked to stop. */
   readonly isStopping?: boolean;
+  /** Why the proxy's use of etcd is insecure, unless its file allows that. */
+  readonly etcdExposure?: string;
   readonly software?: Software;
   readonly settings?: ProcessSettings;
   /** The number of the newest generation of secrets in the router's secrets file. */
@@ -113,6 +115,10 @@ export class RouterRegistry {
   /** Returns true if every router has drained for this switchover, or if there are no routers. */
   haveAllDrained(switchoverId: string): boolean {
     return [...this.#reports.values()].every(({ drained }) => drained === switchoverId);
+  }
+
+  get etcdExposures(): readonly (readonly [name: string, why: string])[] {
+    return [...this.#reports].flatMap(([name, { etcdExposure: why }]) => (why ? [[name, why] as const] : []));
   }
 
   get software(): SoftwareList {

@@ -18,12 +18,14 @@ import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir
 import { isPortFree } from '../cluster-dir/ports.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecretGenerations, readSecrets } from '../cluster-dir/secrets.ts';
+import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import { hasSystemd } from '../machine/systemd.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries } from '../provision/binaries.ts';
 import { requireSafeBinaries } from '../provision/binary-check.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { requireSecureEtcdOrCluster } from '../provision/etcd-exposure.ts';
 import { abandonImport, stopLeftoverImport } from '../provision/import-cleanup.ts';
 import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -46,6 +48,7 @@ export async function runMemberService(
   const secrets = await readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
   if (config.settings.httpTls === 'machine' && config.machineTls) await loadApiTls(config.machineTls);
+  await requireSecureEtcdOrCluster(config, readStateCopy(paths) !== null);
   const marker = (await isAccessible(paths.marker)) ? await inspectClusterDirectory(paths) : null;
   const installation = await findOrInstallPostgres(
     marker?.kind === 'ours' ? withRecordedBinaries(config, marker.marker) : config.settings,

@@ -5,7 +5,7 @@ import { type Settings, toTimerMs, UnderstudyError } from '@understudy/core/clus
 import { formatAddress } from '@understudy/core/routing';
 import { ActivityService } from '@understudy/proxy/activity';
 import { createProxyApi, type ProxyFacade } from '../api/proxy-api.ts';
-import { type ApiServer, serveApi } from '../api/serve.ts';
+import type { ApiServer } from '../api/serve.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
@@ -14,7 +14,7 @@ import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { createExternalSources } from './activity-sources.ts';
-import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { serveServiceApi } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress, toConnectable } from './listen-address.ts';
 import type { ServiceContext } from './member-service.ts';
@@ -29,7 +29,7 @@ export interface ProxyConfig extends SourcedSettings {
   readSettings(): Promise<SourcedSettings>;
   readonly configPath: string | null;
   readonly token: string;
-  readonly apiTls: TlsFiles | null;
+  readonly machineTls: TlsFiles | null;
   /** The socket from systemd's socket activation, or null if the proxy binds its own port. */
   readonly socket: ActivatedSocket | null;
 }
@@ -78,7 +78,12 @@ export async function runProxy(
   };
   try {
     // The API comes first, so that a liveness probe passes while the proxy waits for its servers.
-    const apiUrl = await startApi(facade, { ...config, settings }, { ...context, defer });
+    const apiUrl = await startApi(
+      facade,
+      { ...config, settings },
+      { ...context, defer },
+      () => router?.config.settings ?? settings,
+    );
     const hint = name === null ? ` For the status: understudy status --url ${apiUrl}` : '';
     info(`Health checks and metrics are at ${apiUrl}.${hint}`);
     const source = await openSource({ ...context, apiUrl, defer });
@@ -132,20 +137,23 @@ async function startApi(
   facade: ProxyFacade,
   config: ProxyConfig,
   { version, log, defer }: Omit<ProxyContext, 'apiUrl'>,
+  getSettings: () => Settings,
 ): Promise<string> {
-  const { settings, sources, apiTls } = config;
+  const { settings, sources, machineTls } = config;
   const app = createProxyApi(facade, {
     host: settings.httpHost,
     reads: settings.httpReads,
     version,
     dashboardDirectory: dashboardDirectory(),
   });
-  const [host, tls] = [await chooseHost(config, settings.httpHost), apiTls && (await loadApiTls(apiTls))];
+  const host = await chooseHost(config, settings.httpHost);
+  const warn = (message: string): void => log.warn(message);
+  const options = { host, getSettings, machineTls, directory: settings.data, tokenSource: facade, warn };
   const request = { port: settings.httpPort, explicit: sources.has('httpPort'), flag: '--http-port' };
   const listen = async (takenPorts: Set<number>): Promise<ApiServer> => {
     const port = await choosePort(host, request, takenPorts);
     // Another proxy that starts at the same moment may have chosen the same port.
-    return await serveApi(app, { host, port }, tls, facade).catch((error: unknown) =>
+    return await serveServiceApi(app, { ...options, port }).catch((error: unknown) =>
       error instanceof UnderstudyError && error.code === 'port-taken'
         ? listen(takenPorts.add(port))
         : Promise.reject(error),
@@ -153,8 +161,7 @@ async function startApi(
   };
   const api = await listen(new Set([settings.port]));
   defer(() => api.close());
-  if (apiTls && tls) defer(watchApiCertificate(api, apiTls, tls, message => log.warn(message)));
-  return `${tls ? 'https' : 'http'}://${toConnectable({ host: settings.httpHost, port: api.port })}`;
+  return `${settings.httpTls === 'machine' ? 'https' : 'http'}://${toConnectable({ host: settings.httpHost, port: api.port })}`;
 }
 
 /** The URL is for the router's own role, unless the users file leaves that out. */

@@ -98,6 +98,7 @@ export async function startSupervisor(
     infrastructureProbes: { certificates: () => listRouterCertificatePaths(settings, paths.tls), etcd: async () => [] },
     machineTls: null,
     apiTls: null,
+    warn: message => void events.append(createUnsavedEvent('action-failed', null, message)),
     progress: options.progress,
     beforeStop: async () => {
       events.append(

@@ -3,7 +3,7 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { Hono } from 'hono';
 import { HEALTH_CHECKS } from '../api/health.ts';
-import { type ApiServer, serveApi, toErrorResponse } from '../api/index.ts';
+import { toErrorResponse } from '../api/index.ts';
 import { readImportStatus, summarizeImport } from '../cluster-dir/import-status.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecretGenerations, selectActiveSecrets } from '../cluster-dir/secrets.ts';
@@ -12,7 +12,7 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { type LocalRole, LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { unreachableAfterMs } from '../status/status.ts';
 import { storeContactTimeoutMs } from '../status/status-inputs.ts';
-import { loadApiTls } from './api-certificate.ts';
+import { serveServiceApi } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 
 export interface StartupApi {
@@ -76,12 +76,16 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
           });
     return c.json(toErrorResponse(error), 503);
   });
-  const tls = settings.httpTls === 'machine' && machineTls ? await loadApiTls(machineTls) : null;
-  const api: ApiServer = await serveApi(
-    app,
-    { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },
-    tls,
-  );
+  const api = await serveServiceApi(app, {
+    host: await resolveListenAddress(settings.httpHost),
+    port: settings.httpPort,
+    getSettings: () => settings,
+    machineTls,
+    directory: settings.data,
+    tokenSource: null,
+    // The member's own API reports the same problems.
+    warn: () => undefined,
+  });
   const closed = new AbortController();
   void roleCheck.run(() => target, closed.signal);
   return {

@@ -25,7 +25,7 @@ import { type PostgresProvider } from '@understudy/postgres/install';
 import { killLeftoverServer } from '@understudy/postgres/instance';
 import type { ActivitySources } from '@understudy/proxy/activity';
 import { CoalescingWriter } from '@understudy/store/etcd';
-import { type ApiServer, createApi, serveApi } from '../api/index.ts';
+import { type ApiServer, createApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
 import { memberDirectory } from '../cluster-dir/paths.ts';
@@ -53,7 +53,7 @@ import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.
 import { buildStatusDocument } from '../status/status.ts';
 import type { ClusterParts, RaisedAlarm, StatusInputs, StoreContact } from '../status/status-inputs.ts';
 import { toRouterSource } from './activity-sources.ts';
-import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { loadApiTls, serveServiceApi } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MajorUpgradeRunner, type UpgradeMachine } from './major-upgrade.ts';
@@ -92,8 +92,10 @@ export interface SupervisorOptions extends UpgradeMachine, Partial<Pick<Prepared
   /** Asks those routers for their clients. */
   readonly listRemoteRouters?: ActivitySources['routers'];
   readonly infrastructureProbes: InfrastructureProbes;
-  /** The API's certificate and the receiver of problems with its renewal, or null for plain HTTP. */
-  readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
+  /** The API's certificate if it answers only HTTPS, or else null. */
+  readonly apiTls: TlsFiles | null;
+  /** Receives the problems with the API's certificate. */
+  readonly warn: (message: string) => void;
   /** Describes the contact with a store that is on other machines. */
   readonly storeContact?: () => StoreContact;
   /** Describes the proxies and etcd nodes on other machines. */
@@ -705,7 +707,7 @@ export class Supervisor {
   }
 
   async #startApi(): Promise<void> {
-    const { settings, version, ports, apiTls, localMember } = this.#options;
+    const { settings, version, ports, paths, machineTls, warn, localMember } = this.#options;
     const app = createApi(this.operator, {
       host: settings.httpHost,
       reads: settings.httpReads,
@@ -713,23 +715,29 @@ export class Supervisor {
       version,
       ...(localMember !== null && { member: localMember }),
     });
-    const tls = apiTls && (await loadApiTls(apiTls.files));
     const host = localMember === null ? settings.httpHost : await resolveListenAddress(settings.httpHost);
-    this.#api = await serveApi(app, { host, port: ports.http }, tls, this.operator);
-    if (apiTls && tls) this.#stopWatchers.push(watchApiCertificate(this.#api, apiTls.files, tls, apiTls.warn));
+    this.#api = await serveServiceApi(app, {
+      host,
+      port: ports.http,
+      getSettings: () => this.#router?.config.settings ?? settings,
+      machineTls,
+      directory: paths.root,
+      tokenSource: this.operator,
+      warn,
+    });
   }
 
   async #writeRuntimeFile(): Promise<void> {
     const { paths, ports, secrets, settings, apiTls } = this.#options;
     // A pod's certificate cannot name the pod's address, which changes.
     const isLoopbackUsable =
-      apiTls &&
+      this.#options.localMember !== null &&
       isWildcardAddress(settings.httpHost) &&
-      new X509Certificate((await loadApiTls(apiTls.files)).cert).checkIP('127.0.0.1');
+      (!apiTls || new X509Certificate((await loadApiTls(apiTls)).cert).checkIP('127.0.0.1'));
     const host = isLoopbackUsable ? '127.0.0.1' : this.#apiHost;
     await writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
-      http: { host, port: this.#api?.port ?? ports.http, ...(apiTls && { ca: apiTls.files.ca }) },
+      http: { host, port: this.#api?.port ?? ports.http, ...(apiTls && { ca: apiTls.ca }) },
       router: { host: settings.host, port: ports.router },
       token: secrets().token,
       startedAtMs: this.#startedAtMs,

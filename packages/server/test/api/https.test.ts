@@ -1,12 +1,16 @@
 import { X509Certificate } from 'node:crypto';
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
+import { connect as connectPlain } from 'node:net';
 import { join } from 'node:path';
 import { connect } from 'node:tls';
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { HttpsApiFixture } from '../../../../test/support/https-api.ts';
 import { testDirectory } from '../../../store/test/fixture.ts';
-import { createCertificateAuthority } from '../../src/certificates/authority.ts';
+import { createApi } from '../../src/api/create.ts';
+import { answerWithoutToken } from '../../src/api/optional-tls.ts';
+import { serveApi } from '../../src/api/serve.ts';
+import { createCertificateAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
 import { createFetchWithCa } from '../../src/cli/client/https-fetch.ts';
 import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
@@ -124,8 +128,11 @@ describe('a renewed certificate', () => {
   test('is used for new connections, and an invalid one is ignored with a single warning', async () => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     const warnings: string[] = [];
-    const end = watchApiCertificate(api.server, api.files, await loadApiTls(api.files), message =>
-      warnings.push(message),
+    const end = watchApiCertificate(
+      api.server,
+      () => loadApiTls(api.files),
+      await loadApiTls(api.files),
+      message => warnings.push(message),
     );
     const renewed = await api.renew();
     expect(await presentedFingerprint()).not.toBe(fingerprint(renewed));
@@ -146,4 +153,57 @@ describe('a renewed certificate', () => {
     await pollUntil(async () => (await presentedFingerprint()) === fingerprint(last));
     end();
   });
+});
+
+describe('a port with TLS and plain HTTP', () => {
+  const createApp = (reads: 'auto' | 'token' = 'auto') =>
+    createApi(api.cluster, { host: '0.0.0.0', reads, dashboardDirectory: null, version: '0' });
+
+  test('takes operations with either from this machine, also after clients that have sent nothing valid', async () => {
+    const address = { host: '127.0.0.1', port: 0 };
+    const server = await serveApi(createApp(), address, { cert: '', key: '', plain: 'without-token' });
+    onTestFinished(() => server.close());
+    const send = async (bytes: string): Promise<void> => {
+      const socket = connectPlain(server.port, address.host).on('error', () => undefined);
+      await new Promise(resolve => socket.end(bytes).resume().once('close', resolve));
+    };
+    for (const bytes of ['', '\x16', '\x16 is no handshake', 'no request']) await send(bytes);
+    const env = { UNDERSTUDY_TOKEN: 'right-token', UNDERSTUDY_CA: api.files.ca };
+    const pause = async (scheme: string): Promise<number> =>
+      (await understudy(['cluster', 'pause', '--url', `${scheme}://127.0.0.1:${server.port}`], env)).code;
+    expect([await pause('http'), await pause('https')]).toEqual([0, 4]);
+    server.replaceCertificate(await issueMachineCertificate(api.authority, address.host, Date.now()));
+    expect([await pause('http'), await pause('https')]).toEqual([0, 0]);
+    // A body that spans many chunks must arrive in order, although the first chunk was read to choose the protocol.
+    const body = `{${' '.repeat(300_000)}"unknown": 1}`;
+    for (const scheme of ['http', 'https']) {
+      const init = {
+        method: 'POST',
+        headers: { authorization: 'Bearer right-token' },
+        body,
+        signal: new AbortController().signal,
+      };
+      const response = await createFetchWithCa(api.authority.cert)(`${scheme}://127.0.0.1:${server.port}/apply`, init);
+      expect(await response.text()).toContain('text: Invalid input');
+    }
+  });
+
+  test.each([
+    ['GET', '/primary', 'auto', 200],
+    ['GET', '/metrics', 'auto', 200],
+    ['GET', '/metrics', 'token', 401],
+    ['GET', '/status', 'auto', 401],
+    ['GET', '/url', 'auto', 401],
+    ['POST', '/switchover', 'auto', 401],
+  ] as const)(
+    'answers a plain %s %s from elsewhere, with httpReads: %s, with %i',
+    async (method, path, reads, status) => {
+      const request = new Request(`http://db:8008${path}`, {
+        method,
+        headers: { authorization: 'Bearer right-token' },
+      });
+      const response = await answerWithoutToken(createApp(reads), request, {});
+      expect([response.status, (await response.text()).includes('token-needs-tls')]).toEqual([status, status === 401]);
+    },
+  );
 });

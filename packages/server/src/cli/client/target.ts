@@ -2,6 +2,7 @@
 
 import { resolve } from 'node:path';
 import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
+import { isPlainRemoteUrl } from '@understudy/core/routing';
 import { existsSync, readFileSync } from '@understudy/os/fs';
 import { type ImportStatus, readImportStatus, summarizeImport } from '../../cluster-dir/import-status.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
@@ -126,7 +127,11 @@ export async function connectToApi(
   if (url) {
     const ca = options.ca ?? context.env['UNDERSTUDY_CA'];
     const caCertificate = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;
-    return new ApiClient(validateUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, caCertificate);
+    const token = context.env['UNDERSTUDY_TOKEN'] || null;
+    const allowsPlain = /^(true|1|yes|on)$/i.test(context.env['UNDERSTUDY_HTTP_ALLOW_PLAIN'] ?? '');
+    if (isPlainRemoteUrl(new URL(validateUrl(url, command))) && token !== null && !allowsPlain)
+      throw new UnderstudyError('token-needs-tls', { url });
+    return new ApiClient(url, token, caCertificate);
   }
   const cluster = await findLocalCluster(context, options, command);
   return createLocalClient(cluster);

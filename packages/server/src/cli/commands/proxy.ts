@@ -3,9 +3,12 @@
 
 import { randomBytes } from 'node:crypto';
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { registerProxy } from '../../cluster-dir/running-proxies.ts';
+import { readRouterView } from '../../cluster-dir/state-copy.ts';
 import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
+import { requireSecureEtcdOrCluster } from '../../provision/etcd-exposure.ts';
 import { keepCertificateRenewed } from '../../supervisor/certificate-renewal.ts';
 import { openClusterSource } from '../../supervisor/cluster-source.ts';
 import { openExternalSource } from '../../supervisor/external-source.ts';
@@ -56,11 +59,14 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
   const socket = takeActivatedSocket(process.env, process.pid);
   const service = createServiceContext(context, config, 'proxy');
   await keepCertificateRenewed(config.machineTls, service);
+  await requireSecureEtcdOrCluster(
+    config,
+    readRouterView(clusterPaths(config.settings.data), config.etcd.prefix) !== null,
+  );
   const proxy = {
     ...config,
     readSettings: () => loadServiceConfig(context, options, 'proxy'),
     token: chooseToken(context),
-    apiTls: config.settings.httpTls === 'machine' ? config.machineTls : null,
     socket,
   };
   const settings = withActivatedSocketAddress(config.settings, socket);
@@ -95,7 +101,7 @@ async function runForExternalServers(
     },
     configPath: loadedSettings.configPath,
     token: chooseToken(context),
-    apiTls: null,
+    machineTls: null,
     socket,
   };
   await runProxy(proxy, service, async proxyContext => {

@@ -117,6 +117,14 @@ const SUPERVISOR_ALARMS = {
       'Check its service, its machine and its connection to etcd. The alarm also ends when a proxy with a new name starts, or after an hour.',
     cleared: 'The proxy {member} reports again, or is no longer expected.',
   },
+  'etcd-insecure': {
+    problem: '{member} uses etcd without TLS or without a login.',
+    effect:
+      `${NOT_AFFECTED} Others on the network may be able to read secret settings, and to choose the primary.` as string,
+    remedy:
+      'Give etcd TLS and a login, and name both in the file of {member}. If only trusted machines can reach etcd and its network, set `etcd.allowInsecure: true` there instead. Then restart {member}.',
+    cleared: '{member} no longer reports an insecure use of etcd.',
+  },
   'etcd-node-down': {
     problem: 'The etcd node {member} does not work, or cannot be reached from here.',
     effect: `${NOT_AFFECTED} Without a majority of the etcd nodes there is no failover.` as string,

@@ -2,6 +2,7 @@
 
 import { join } from 'node:path';
 import type { ExitCode } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import { existsSync } from '@understudy/os/fs';
 import { clusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
 import { formatHostPort } from '../../../cluster-dir/ports.ts';
@@ -46,12 +47,12 @@ async function planMemberRemoval(
     context.env,
   );
   const { token } = await readSecrets(secretsPath);
-  const apiAt = (host: string): ApiClient =>
-    new ApiClient(
-      `${settings.httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
-      token,
-      credentials.tls!.ca,
-    );
+  const apiAt = (host: string): ApiClient => {
+    const isPlain =
+      settings.httpTls === 'off' && (settings.httpAllowPlain || host === settings.host || isLoopback(host));
+    const url = `${isPlain ? 'http' : 'https'}://${formatHostPort(host, settings.httpPort)}`;
+    return new ApiClient(url, token, credentials.tls!.ca);
+  };
   // Removing a member deletes its directory. If the directory is missing, the member was already removed, and its API
   // can no longer be queried.
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
