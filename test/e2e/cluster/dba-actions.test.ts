@@ -161,12 +161,18 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
       const events = await cluster.get('/events?limit=2000');
       return /Block 10 of public\.d in database shop/.test(await events.text()) ? true : null;
     });
+    const expectNoNameWithoutToken = async (): Promise<void> => {
+      for (const path of ['status', 'events?limit=2000', 'load', 'history', 'metrics'])
+        expect(await (await fetch(`http://127.0.0.1:${cluster.httpPort}/${path}`)).text()).not.toContain('public.d ');
+    };
+    await expectNoNameWithoutToken();
     await until('the table is readable again', () =>
       onReplica('SELECT count(*)::int AS n FROM d').then(
         ({ rows }) => (rows[0].n === 30_000 ? true : null),
         () => null,
       ),
     );
+    await expectNoNameWithoutToken();
     await cluster.waitUntilHealthy();
   });
 

@@ -47,7 +47,7 @@ type ProgressCallback = (operation: MemberOperation) => void;
 /** A sentence that says why the member needs a repair. */
 type Reason = { readonly reason: string };
 type CloneAction = Extract<AgentAction, { kind: 'clone' }> & Reason;
-type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'> & Reason;
+type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port' | 'symptom'> & Reason;
 /** Multiplies the timeouts of a rewind. */
 type TimeoutFactor = { readonly timeoutFactor: number };
 type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }> & Reason & TimeoutFactor;
@@ -96,7 +96,7 @@ export async function resyncFromSourceCluster(
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server, monitor } = context;
-  const upstream: CloneUpstream = { from: 'the source cluster', host, port, reason };
+  const upstream: CloneUpstream = { from: 'the source cluster', host, port, reason, ...(symptom && { symptom }) };
   // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and
   // cannot be queried.
   const serverReport = monitor.report();
@@ -150,6 +150,9 @@ async function removeReplacedData(context: ActionContext): Promise<void> {
   await rm(replaced, { recursive: true, force: true });
 }
 
+/** The reason quotes the symptom, which can name a damaged table. */
+const toEventInputs = ({ symptom }: CloneUpstream): Record<string, boolean> => (symptom ? { namesObjects: true } : {});
+
 async function runClone(
   context: ActionContext,
   upstream: CloneUpstream,
@@ -162,6 +165,7 @@ async function runClone(
   emit(
     'clone-started',
     `${member} is being built as a replica, from a base backup of ${upstream.from}. ${upstream.reason}`,
+    toEventInputs(upstream),
   );
   const { bytes, files } = await cloneServer(server.spec, {
     source: { host: upstream.host, port: upstream.port },
@@ -195,7 +199,11 @@ async function tryCloneFromRepository(
   const { server, member, emit } = context;
   const { fetchBackup, fetchWal } = context.repository;
   if (fetchBackup === null || fetchWal === null) return false;
-  emit('clone-started', `${member} is being built as a replica, from the backup repository. ${upstream.reason}`);
+  emit(
+    'clone-started',
+    `${member} is being built as a replica, from the backup repository. ${upstream.reason}`,
+    toEventInputs(upstream),
+  );
   try {
     await cloneFromRepository(server.spec, {
       repository: { fetchBackup, fetchWal },

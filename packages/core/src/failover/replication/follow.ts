@@ -410,7 +410,9 @@ export function decideToCloneFromMember(
   return createDecision(
     { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields, ...fault },
     reason,
-    { attempts, ...(fault.symptom !== undefined && { namesObjects: true }) },
+    {
+      attempts,
+    },
   );
 }
 

@@ -206,7 +206,6 @@ export function createSourceCloneDecision(
     from: formatSourceAddress(source),
     forkLsn: forkLsn === null ? null : formatLsn(forkLsn),
     attempts: view.local.repair.attempts,
-    ...(fault.symptom !== undefined && { namesObjects: true }),
   });
 }
 
