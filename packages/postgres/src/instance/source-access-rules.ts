@@ -12,7 +12,7 @@ const fileSql = (setting: string, mayBeMissing: boolean): string =>
   `pg_catalog.encode(pg_catalog.pg_read_binary_file(pg_catalog.current_setting('${setting}'), 0, 16777216, ${mayBeMissing}), 'hex')`;
 const FILES_SQL = `SELECT ${fileSql('hba_file', false)} AS hba, ${fileSql('ident_file', true)} AS ident`;
 
-/** Returns the rules, or why the server does not show them or a router cannot enforce them. Throws connection errors. */
+/** Returns the rules, or why they cannot be read or enforced. Throws connection errors. */
 export async function readSourceAccessRules(connection: Connection): Promise<SourceAccessRules> {
   const decode = (hex?: string | null): string => Buffer.from(hex ?? '', 'hex').toString();
   try {

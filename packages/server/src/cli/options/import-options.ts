@@ -23,7 +23,7 @@ export function requireServerForImportOptions(options: ImportCliOptions, command
     throw new UnderstudyError('bad-option', { option, why: 'needs --from with the URL of a running server', command });
 }
 
-/** Returns the rules of `--access-rules`: an empty text for `none`, and null without the option. Throws `bad-option`. */
+/** Returns the rules of `--access-rules`: an empty text for `none`, or null if absent. Throws `bad-option`. */
 export async function readAccessRulesOption(
   value: string | undefined,
   cwd: string,
