@@ -44,7 +44,9 @@ test.each(['call', 'read'] as const)(
     const [learner, voter] = [await startNode(() => LEARNER), await startNode(() => ({ count: 1 }))];
     expect(await connect([learner, voter])[method]('kv/range', {})).toEqual({ count: 1 });
     const refuser = await startNode(() => ({ code: 9, message: 'etcdserver: authentication is not enabled' }));
-    await expect(connect([refuser, voter])[method]('kv/range', {})).rejects.toMatchObject({ kind: 'refused' });
+    // A read also asks the next node if the first is slow, so that node must not answer.
+    const silent = await startNode(() => null);
+    await expect(connect([refuser, silent])[method]('kv/range', {})).rejects.toMatchObject({ kind: 'refused' });
   },
 );
 
