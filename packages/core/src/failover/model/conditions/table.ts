@@ -60,6 +60,13 @@ const SUPERVISOR_ALARMS = {
     remedy: 'Remove the cause; the step is retried automatically.',
     cleared: 'The major upgrade no longer waits for the step "{step}".',
   },
+  'declarations-not-applied': {
+    problem: 'The roles, databases or access rules that the file of {member} declares are not applied.',
+    effect: 'Writes and reads work, but a role that the file locks out may still log in, and a new one may be missing.',
+    remedy:
+      'Remove the cause. A changed file is tried within seconds, and an unchanged one at intervals of up to ten minutes. A paused cluster waits.',
+    cleared: 'The declarations in the file of {member} are applied.',
+  },
   'connections-exhausted': {
     problem: 'Clients wait in vain for a connection from the router to {member}.',
     effect: 'Their reads and writes fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
@@ -109,6 +116,14 @@ const SUPERVISOR_ALARMS = {
     remedy:
       'Check its service, its machine and its connection to etcd. The alarm also ends when a proxy with a new name starts, or after an hour.',
     cleared: 'The proxy {member} reports again, or is no longer expected.',
+  },
+  'etcd-insecure': {
+    problem: '{member} uses etcd without TLS or without a login.',
+    effect:
+      `${NOT_AFFECTED} Others on the network may be able to read secret settings, and to choose the primary.` as string,
+    remedy:
+      'Give etcd TLS and a login, and name both in the file of {member}. If only trusted machines can reach etcd and its network, set `etcd.allowInsecure: true` there instead. Then restart {member}.',
+    cleared: '{member} no longer reports an insecure use of etcd.',
   },
   'etcd-node-down': {
     problem: 'The etcd node {member} does not work, or cannot be reached from here.',
