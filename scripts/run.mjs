@@ -13,6 +13,7 @@ const PROGRAMS = {
     catalog: ['bench/catalog.ts', 'loading and refreshing the catalog of a database with 100,000 relations'],
     clone: ['bench/clone/main.ts', 'cloning and rewinding beside pg_basebackup and pg_rewind'],
     continuity: ['bench/continuity.ts', 'the cost of being able to replay transactions'],
+    extract: ['bench/extract.ts', '`backup extract` of one table, beside a fork and pg_dump | psql'],
     declarations: ['bench/declarations.ts', '`understudy apply` without changes, beside pg_dumpall --schema-only'],
     failover: ['bench/failover/main.ts', 'failover on one machine beside Patroni'],
     fleet: ['bench/fleet/main.ts', 'load balancing over a simulated fleet of replicas'],

@@ -47,6 +47,7 @@ const DRY_RUNS = {
     'destroy',
     'restore --to latest',
     'restore --before "drop table gone"',
+    'backup extract --before "drop table gone"',
   ],
   paused: ['cluster resume'],
   majorUpgrade: ['cluster upgrade --postgres 18 --provider conda'],

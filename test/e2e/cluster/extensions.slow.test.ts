@@ -46,6 +46,10 @@ it('G14: pg_stat_statements is preloaded without a client error, and is added up
   expect(statements.filter(({ role, query }) => role !== 'postgres' || query.includes('pg_stat_replication'))).toEqual(
     [],
   );
+  const list = async (...filter: string[]) =>
+    (await cluster.command('activity', 'statements', '--limit', '5000', ...filter)).stdout;
+  expect(await list('--role', 'postgres', '--database', 'postgres')).toMatch(/ROLE[^]*postgres +postgres +SELECT max/);
+  for (const option of ['--role', '--database']) expect(await list(option, 'other')).not.toContain('SELECT');
 
   // The owner of a database could replace its view, which therefore is not read.
   await client.query(

@@ -57,6 +57,12 @@ describe('a cluster that blocks commits when it has no replica', () => {
     await client.query(`select pg_create_logical_replication_slot('${SLOT}', 'test_decoding', false, false, true)`);
     const seen = new Set<number>();
     const replicaUrl = (await cluster.command('url', '--role', 'replica')).stdout.trim();
+    const { id } = (await cluster.status()).members.find(({ role }) => role === 'replica')!;
+    expect((await cluster.command('url', '--member', id)).stdout.trim()).toBe(replicaUrl);
+    expect((await cluster.command('psql', '--member', id, '--', '-Atc', 'select pg_is_in_recovery()')).stdout).toBe(
+      't\n',
+    );
+    expect((await cluster.command('url', '--member', 'n9')).stderr).toContain('There is no member n9');
     // The synchronized copy becomes persistent only when the slot has advanced to a point where the replica can start
     // (slotsync.c), so keep consuming from it.
     await until(

@@ -590,6 +590,11 @@ export const ERROR_CATALOG = {
     exit: 'refused',
   },
   interrupted: { message: '{what} was interrupted.', action: 'Nothing was changed.', exit: 'error' },
+  'notify-failed': {
+    message: 'The test message was not delivered: {why}.',
+    action: "Check `notify.url` in the configuration file of the cluster or member, and the receiver's log.",
+    exit: 'error',
+  },
   'drop-ambiguous': {
     message: 'The statement of --before fits several changes:\n{candidates}',
     action:

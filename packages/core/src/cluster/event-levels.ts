@@ -31,6 +31,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'declarations-differ': 'warn',
   'sequences-not-advanced': 'warn',
   // Internal steps. `understudy events` lists them only with --verbose.
+  notified: 'debug',
   promised: 'debug',
   following: 'debug',
   'agent-started': 'debug',

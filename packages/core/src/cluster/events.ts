@@ -58,6 +58,7 @@ export const EVENT_KINDS = {
   alarm: 'An alarm has appeared in `status`. `inputs.code` names its entry in the runbook.',
   'alarm-cleared':
     'An alarm has ended, and `inputs.ending` says how. `cleared`: the problem is gone. `superseded`: another alarm took its place. `obsolete`: the primary or standby leader has changed, or the member has left, and the fault may remain. `unchecked`: the check no longer runs.',
+  notified: 'A message has reached `notify.url`, so no other member sends it.',
   'readers-cancelled': 'Replay on a replica could no longer wait for conflicting readers. The message says why.',
   'slot-lost': 'The new primary lacks a replication slot that the old primary had. Its consumer must start again.',
   'slot-dropped': 'A former primary dropped a replication slot that nothing had used since it became a replica.',

@@ -421,6 +421,12 @@ export const SETTINGS_TABLE = {
     description:
       'Whether expired backups and WAL are deleted. Set it to false if Understudy has no right to delete in the archive.',
   },
+  'notify.url': {
+    type: 'secretUrl',
+    default: null,
+    scope: 'member',
+    description: 'Webhook that gets JSON when an alarm begins or ends, and when the primary changes.',
+  },
   'repository.fetchBackup': {
     type: 'shellCommand',
     default: null,

@@ -45,7 +45,7 @@ type ByName<Value> = Readonly<Record<string, Value>>;
 /** The values of the named types. `schemas/settings-schema.ts` validates each. */
 export interface SettingTypes
   extends Record<
-      TextType | PathType | 'interval' | 'longInterval' | 'timeOfDay' | 'memberId' | 'sqlName' | 'text',
+      TextType | PathType | 'interval' | 'longInterval' | 'timeOfDay' | 'memberId' | 'sqlName' | 'text' | 'secretUrl',
       string
     >,
     Record<'names' | 'addresses' | 'networks' | 'urls' | 'extensions', readonly string[]>,

@@ -167,6 +167,7 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
     const result = parseSourceConninfo(value);
     if (!result.ok) context.addIssue({ code: 'custom', message: result.reason });
   }),
+  secretUrl: z.url({ protocol: /^https?$/, error: 'must be a URL that begins with https:// or http://' }),
   shellCommand: text('a shell command'),
   path: text('a path'),
   text: text('a text'),

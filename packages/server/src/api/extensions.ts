@@ -16,6 +16,8 @@ export const addExtensionSchema: z.ZodType<AddExtensionRequest & { readonly time
 const statisticsQuerySchema = z.object({
   order: z.enum(['totalMs', 'calls', 'meanMs']).default('totalMs'),
   limit: z.coerce.number().int().min(1).max(5000).default(20),
+  role: z.string().min(1).max(63).optional(),
+  database: z.string().min(1).max(63).optional(),
 });
 
 const indexesQuerySchema = z.object({ database: z.string().min(1).max(63).optional() });
@@ -27,8 +29,7 @@ export function addExtensionRoutes(app: Hono, facade: ClusterFacade): void {
     return c.json(await facade.extensions.add(request, timeoutMs));
   });
   app.get('/statement-statistics', ...guards, async c => {
-    const { order, limit } = validateRequest(statisticsQuerySchema, c.req.query());
-    return c.json(await facade.extensions.statementStatistics(order, limit));
+    return c.json(await facade.extensions.statementStatistics(validateRequest(statisticsQuerySchema, c.req.query())));
   });
   app.get('/index-statistics', ...guards, async c => {
     const { database } = validateRequest(indexesQuerySchema, c.req.query());

@@ -81,6 +81,8 @@ export interface ClusterFacade {
    * `agent`, returns instead the URL with which the agent logs in to the primary.
    */
   verifiedUrl(role: ConnectionUrlRole): Promise<string>;
+  /** Sends one message to `notify.url`. Throws `notify-failed`. */
+  sendTestNotification(): Promise<void>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   resourceUsage(): Promise<ClusterResourceUsage>;
 }
@@ -170,10 +172,18 @@ export interface AddExtensionRequest {
   readonly dryRun: boolean;
 }
 
+/** Selects the first `limit` statements, of all roles and databases unless one is named. */
+export interface StatementQuery {
+  readonly order: StatementOrder;
+  readonly limit: number;
+  readonly role?: string | undefined;
+  readonly database?: string | undefined;
+}
+
 /** The operations that concern an extension on all members. They throw `UnderstudyError`. */
 export interface ExtensionsController {
   add(request: AddExtensionRequest, timeoutMs: number): Promise<OperationResult>;
-  statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse>;
+  statementStatistics(query: StatementQuery): Promise<StatementStatisticsResponse>;
   /** `database` is undefined for all. */
   indexStatistics(database: string | undefined): Promise<IndexStatisticsResponse>;
 }

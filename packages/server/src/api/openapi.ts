@@ -169,6 +169,8 @@ function readOnlyPaths(): Json {
       [
         queryParameter('order', 'The column to sort by.', { enum: ['totalMs', 'calls', 'meanMs'] }),
         queryParameter('limit', 'How many statements.', integer),
+        queryParameter('role', 'Only the statements of this role.', { type: 'string' }),
+        queryParameter('database', 'Only the statements in this database.', { type: 'string' }),
       ],
       { security: token },
     ),
@@ -237,6 +239,7 @@ function operationPaths(): Json {
     '/reconnect': {
       post: change('Replace the pooled backends of one database, or of all, on every proxy.', reconnectSchema),
     },
+    '/notify/test': { post: read('Send a test message to `notify.url`.', 'OperationResult', 'It was delivered.') },
     '/extensions': {
       post: change('Install, preload and create an extension.', addExtensionSchema),
     },

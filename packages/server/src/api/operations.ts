@@ -217,6 +217,10 @@ export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
       return c.json(await facade.perform(request, waitMs), request.kind === 'add-replica' ? 201 : 200);
     });
   }
+  app.post('/notify/test', ...guards, async c => {
+    await facade.sendTestNotification();
+    return c.json({ message: 'The receiver has accepted the test message.', member: null, term: null });
+  });
 }
 
 /**

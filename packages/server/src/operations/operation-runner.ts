@@ -88,6 +88,7 @@ export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDe
   readonly localMember: MemberId | null;
   readonly setDataAside: SetDataAside;
   readonly stop: () => void;
+  readonly sendTestNotification: () => Promise<void>;
   readonly wakeAgents: () => void;
   readonly listRouters: ActivitySources['routers'];
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
@@ -162,8 +163,8 @@ export class OperationRunner implements ClusterFacade {
     });
     this.extensions = {
       add: (request, timeoutMs) => addExtension(parts(), request, timeoutMs),
-      statementStatistics: (order, limit) =>
-        readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), order, limit),
+      statementStatistics: query =>
+        readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), query),
       indexStatistics: database =>
         readIndexStatistics(this.status().members, member => this.#urls.memberEndpoint(member), database),
     };
@@ -257,6 +258,10 @@ export class OperationRunner implements ClusterFacade {
 
   url(role: 'router' | 'primary' | 'replica'): string {
     return this.#urls.applicationUrl(role);
+  }
+
+  sendTestNotification(): Promise<void> {
+    return this.#deps.sendTestNotification();
   }
 
   verifiedUrl(role: ConnectionUrlRole): Promise<string> {

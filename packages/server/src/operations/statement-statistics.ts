@@ -4,7 +4,8 @@
 import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
 import { AGENT_DATABASE, type Endpoint, type QueryRow, queryOnce } from '@understudy/postgres/client';
 import pg from 'pg';
-import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
+import type { StatementQuery } from '../api/facade.ts';
+import type { MemberStatus, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
 
 const OPTIONS = { timeoutMs: 3000 };
 /** The search for the extension tries this many databases, the oldest first. */
@@ -15,11 +16,10 @@ const OWN_ROLES_SQL = [AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE].map(pg.escapeL
 export async function readStatementStatistics(
   members: readonly MemberStatus[],
   endpointOf: (member: MemberStatus) => Endpoint,
-  order: StatementOrder,
-  limit: number,
+  { order, limit, role, database }: StatementQuery,
 ): Promise<StatementStatisticsResponse> {
   const running = members.filter(({ state }) => state === 'running');
-  const first = running.find(({ role }) => role === 'primary') ?? running[0];
+  const first = running.find(member => member.role === 'primary') ?? running[0];
   const view =
     first === undefined
       ? null
@@ -47,6 +47,7 @@ export async function readStatementStatistics(
     });
   return {
     statements: sumOverMembers(answers)
+      .filter(each => each.role === (role ?? each.role) && each.database === (database ?? each.database))
       .sort((a, b) => b[order] - a[order])
       .slice(0, limit),
     missingMembers: members.filter(each => !answers.some(({ member }) => member === each)).map(({ id }) => id),

@@ -31,7 +31,6 @@ export async function findRemoval({ origin }: RestorePlan, search: RemovalSearch
   const { statement, database, primary, progress, signal } = search;
   const { archive, major } = origin;
   const step = { kind: 'step', step: 'search' } as const;
-  progress({ ...step, state: 'begin', message: 'searching the archived WAL' });
   let suspects: readonly SuspectedRemoval[] = [];
   let found: readonly Removal[] = [];
   let searchedSinceMs = Date.now();

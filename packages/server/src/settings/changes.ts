@@ -25,7 +25,7 @@ import {
 } from './shared.ts';
 
 /** These values may hold a password, and reports pass through etcd. */
-const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres', 'accessRules']);
+const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'secretUrl', 'postgres', 'accessRules']);
 
 /** A client's guarantees depend on these, so `status` names the proxies that differ in one. */
 const COMPARED_PROXY_KEYS: readonly SettingKey[] = [

@@ -158,6 +158,9 @@ function identify({ code, details }: LoggedAlarm): string {
   return [code, ...['member', 'router'].map(name => (problem.includes(`{${name}}`) ? details[name] : ''))].join(' ');
 }
 
+/** Returns the key that an alarm's beginning and its end share. */
+export const identifyAlarmEvent = (event: UnsavedEvent): string => identify(toLoggedAlarm(event));
+
 function haveSameSubject(first: LoggedAlarm, second: LoggedAlarm): boolean {
   const isAboutLeader = ({ code }: LoggedAlarm): boolean => findAlarm(code).subject === 'leader';
   return (isAboutLeader(first) && isAboutLeader(second)) || first.details['member'] === second.details['member'];

@@ -48,6 +48,7 @@ import type { TlsFiles } from '../settings/service.ts';
 import { AlarmEvents } from '../status/alarm-events.ts';
 import type { AlarmSetter } from '../status/alarms.ts';
 import { ClusterView } from '../status/cluster-view.ts';
+import { Notifier } from '../status/notifier.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import { buildStatusDocument } from '../status/status.ts';
@@ -139,6 +140,7 @@ export class Supervisor {
   #obstacle: string | null = null;
   readonly #ownAlarms = new Map<string, RaisedAlarm>();
   readonly #alarmEvents: AlarmEvents;
+  readonly #notifier: Notifier;
   readonly #upgrade: MajorUpgradeRunner;
   readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
   /** What is known about each path at which a restore may have left data. */
@@ -154,6 +156,25 @@ export class Supervisor {
     this.#archiveSettings = settings;
     this.#view = new ClusterView(store, settings);
     this.#alarmEvents = new AlarmEvents(options.events, () => this.#collectStatusInputs());
+    this.#notifier = new Notifier(options.events, () => {
+      const { name: cluster, systemId, members } = store.current.state;
+      const { localMember: member, secrets } = options;
+      const { superuser, replication, router, token } = secrets();
+      const rank = Math.max(
+        0,
+        Object.keys(members)
+          .sort()
+          .indexOf(member ?? ''),
+      );
+      return {
+        url: this.#configured.settings.notify.url,
+        cluster,
+        systemId,
+        rank,
+        member,
+        secrets: [superuser, replication, router, token],
+      };
+    });
     this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
     this.#postgresReloader = new PostgresSettingsReloader(settings.postgres, {
       validatePostgresSettings: next => requireValidPostgresSettings(options, next, options.configPath),
@@ -195,6 +216,7 @@ export class Supervisor {
       software: () => this.#listSoftware(),
       reports: () => this.#view.recentReports(),
       stop: () => void this.stop(),
+      sendTestNotification: () => this.#notifier.sendTest(),
       setDataAside: (id, check) => this.#setDataAside(id, check),
       wakeAgents: () => {
         for (const member of this.#members.values()) member.wake();
@@ -218,6 +240,7 @@ export class Supervisor {
       await this.#runtimeFileWrites.put();
       // A member service reads the proxies' reports when this method returns. Until then they would count as missing.
       this.#alarmEvents.start();
+      this.#notifier.start();
       if (remoteRouters === null) await this.#startRouter();
       this.#reportStep('api', `the API listens on port ${this.#api?.port}`);
       if (this.#router === null) return;
@@ -454,6 +477,7 @@ export class Supervisor {
 
   async #stop(): Promise<void> {
     this.#alarmEvents.stop();
+    this.#notifier.stop();
     try {
       await this.#upgrade.stop();
       await this.#options.beforeStop();

@@ -122,6 +122,8 @@ export class FakeClusterFacade implements ClusterFacade {
     return `postgres://postgres:secret@127.0.0.1:5432/postgres?role=${role}`;
   }
 
+  async sendTestNotification(): Promise<void> {}
+
   async verifiedUrl(role: 'router' | 'primary' | 'replica' | 'agent'): Promise<string> {
     return `postgres://postgres:secret@127.0.0.1:5432/postgres?role=${role}`;
   }

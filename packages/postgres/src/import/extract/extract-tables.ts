@@ -125,7 +125,7 @@ export async function extractTables(
       omitted.push({ objects: await describe(selected), why, sql: toStatements(await toSql(selected)) });
   };
   await omit(plan.links.filter(isSkipped), 'a copy beside its original must not restrict other tables');
-  await omit(plan.dependents, 'it is not a part of the extracted tables, and no longer exists');
+  await omit(plan.dependents, 'gone too, but not part of the extracted tables');
   // Nothing may fail after the commit, so the rest of the result is also read now.
   const result = {
     tables: tables.map(({ name }, index) => ({ name, restoredAs: restoredNames[index]! })),

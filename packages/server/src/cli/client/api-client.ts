@@ -12,7 +12,7 @@ import {
 } from '@understudy/core/cluster';
 import { EventSourceParserStream } from 'eventsource-parser/stream';
 import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
-import type { OperationResult } from '../../api/facade.ts';
+import type { OperationResult, StatementQuery } from '../../api/facade.ts';
 import responseSchemas from '../../api/response-schemas.json' with { type: 'json' };
 import type {
   ApiResponses,
@@ -21,17 +21,22 @@ import type {
   OperationPlanResponse,
   ResourceUsageResponse,
   SettingsResponse,
-  StatementOrder,
   StatementStatisticsResponse,
   StatusDocument,
   TermHistoryResponse,
   TourChapter,
   TourStatus,
 } from '../../api/types.ts';
+import { formatHostPort } from '../../cluster-dir/ports.ts';
 import { errorMessage } from '../output/failure.ts';
 import { createFetchWithCa, type Fetch, type FetchInit } from './https-fetch.ts';
 
 export type SqlConnectionTarget = 'router' | 'primary' | 'replica';
+
+export interface SqlTargetOptions {
+  readonly role: SqlConnectionTarget;
+  readonly member?: string;
+}
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
 export const GET_TIMEOUT_MS = 5000;
@@ -88,6 +93,19 @@ export class ApiClient {
     return (await this.#getJson('Url', `/url?role=${role}`)).url;
   }
 
+  /** Like {@link connectionUrl}, but `member` names one server. Throws `unknown-member` or `bad-option`. */
+  async connectionUrlOf({ role, member }: SqlTargetOptions, command: string): Promise<string> {
+    if (member === undefined) return await this.connectionUrl(role);
+    if (role !== 'router')
+      throw new UnderstudyError('bad-option', { option: '--member', why: 'use either --member or --role', command });
+    const { members } = await this.status();
+    const found = members.find(({ id }) => id === member);
+    if (!found)
+      throw new UnderstudyError('unknown-member', { id: member, members: members.map(({ id }) => id).join(', ') });
+    return Object.assign(new URL(await this.connectionUrl('router')), { host: formatHostPort(found.host, found.port) })
+      .href;
+  }
+
   async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
     return (await this.#getJson('Events', `/events?after=${afterId}&limit=${limit}`)).events;
   }
@@ -124,8 +142,9 @@ export class ApiClient {
     return await this.#getJson('Activity', `/activity?${params}`, timeoutMs);
   }
 
-  async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {
-    const path = `/statement-statistics?order=${order}&limit=${limit}`;
+  async statementStatistics(query: StatementQuery): Promise<StatementStatisticsResponse> {
+    const given = Object.entries(query).filter(([, value]) => value !== undefined);
+    const path = `/statement-statistics?${new URLSearchParams(given)}`;
     return await this.#getJson('StatementStatistics', path, PLAN_TIMEOUT_MS);
   }
 

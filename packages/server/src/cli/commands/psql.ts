@@ -3,14 +3,13 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
-import type { ApiClient, SqlConnectionTarget } from '../client/api-client.ts';
+import type { ApiClient, SqlTargetOptions } from '../client/api-client.ts';
 import { parseConnectionUrl, runConnectedProgram } from '../client/run-program.ts';
 import { connectToApi, createLocalClient, findLocalCluster, findRemoteUrl } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { findPsql } from '../sql/find-psql.ts';
 
-export interface PsqlOptions extends CommonCliOptions {
-  readonly role: SqlConnectionTarget;
+export interface PsqlOptions extends CommonCliOptions, SqlTargetOptions {
   readonly builtIn?: boolean;
   readonly args: readonly string[];
 }
@@ -19,7 +18,7 @@ export interface PsqlOptions extends CommonCliOptions {
 export async function run(context: CommandContext, options: PsqlOptions): Promise<ExitCode> {
   const cluster = findRemoteUrl(context, options) ? null : await findLocalCluster(context, options, 'psql');
   const api = cluster ? createLocalClient(cluster) : await connectToApi(context, options, 'psql');
-  const url = await api.connectionUrl(options.role);
+  const url = await api.connectionUrlOf(options, 'psql');
   const directory = cluster && (await inspectClusterDirectory(cluster.paths));
   const marker = directory?.kind === 'ours' ? directory.marker : null;
   const major = marker?.major ?? (await fetchServerMajor(api));

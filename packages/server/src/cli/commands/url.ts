@@ -2,7 +2,7 @@
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { hasDefect, KNOWN_DEFECTS } from '@understudy/postgres/install';
-import type { SqlConnectionTarget } from '../client/api-client.ts';
+import type { SqlTargetOptions } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
@@ -13,16 +13,17 @@ import type { CommandContext, CommonCliOptions } from '../context/command-contex
 export const PASSWORD_CHANGED_NOTICE =
   'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
-export interface UrlOptions extends CommonCliOptions {
-  readonly role: SqlConnectionTarget;
-}
+export type UrlOptions = CommonCliOptions & SqlTargetOptions;
 
 export async function run(context: CommandContext, options: UrlOptions): Promise<ExitCode> {
   const api = await connectToApi(context, options, 'url');
-  const url = await api.connectionUrl(options.role);
-  if (options.role === 'replica') {
+  const url = await api.connectionUrlOf(options, 'url');
+  if (options.role === 'replica' || options.member !== undefined) {
     const { dumpOfReplica } = KNOWN_DEFECTS;
-    const affected = (await api.status()).members.find(({ version }) => version && hasDefect(dumpOfReplica, version));
+    const affected = (await api.status()).members.find(
+      ({ id, role, version }) =>
+        role !== 'primary' && id === (options.member ?? id) && version && hasDefect(dumpOfReplica, version),
+    );
     if (affected) context.terminal.err(`On PostgreSQL ${affected.version}, ${dumpOfReplica.effect}.\n`);
   }
   if (new URL(url).password === '') context.terminal.err(PASSWORD_CHANGED_NOTICE);

@@ -62,6 +62,7 @@ export async function planRestoreBefore(
   search: Omit<RemovalSearch, 'database' | 'primary'>,
 ): Promise<{ readonly plan: RestorePlan; readonly removal: Removal }> {
   const { paths, keyFile } = cluster;
+  search.progress({ kind: 'step', step: 'search', state: 'begin', message: 'searching the archived WAL' });
   const latest = await planRestoreToLatest(paths, keyFile, backup);
   const removal = await findRemoval(latest, { ...search, database, primary: await findPrimaryLogin(cluster, latest) });
   return { plan: await planRestore(paths, keyFile, { kind: 'lsn', lsn: removal.lsn }, backup), removal };

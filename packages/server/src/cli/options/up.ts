@@ -32,11 +32,13 @@ export interface UpOptions
 }
 
 export async function loadUpSettings(context: CommandContext, options: UpOptions): Promise<LoadedSettings> {
-  return await loadSettings({
+  const loaded = await loadSettings({
     flags: pickSettingFlags(options),
     env: await withDockerVariables(context),
     cwd: context.cwd,
     command: 'up',
     configPath: options.config ?? null,
   });
+  // A fork may read the original's file, and its alarms would pass for the original's.
+  return options.forkOf ? { ...loaded, settings: { ...loaded.settings, notify: { url: null } } } : loaded;
 }

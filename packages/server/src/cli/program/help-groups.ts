@@ -6,7 +6,7 @@ import type { Command } from 'commander';
 export const HELP_GROUPS: Readonly<Record<string, readonly string[]>> = {
   'Start and stop:': ['up', 'down', 'destroy'],
   'Learn, develop and test:': ['demo', 'url', 'psql', 'run', 'test'],
-  'Monitor and troubleshoot:': ['status', 'events', 'logs', 'activity', 'explain', 'doctor'],
+  'Monitor and troubleshoot:': ['status', 'events', 'logs', 'activity', 'explain', 'doctor', 'notify'],
   'Manage replicas and failover:': ['replica', 'switchover', 'failover'],
   'Configure and maintain:': ['apply', 'config', 'extension', 'reconnect', 'cluster'],
   'Back up and recover:': ['backup', 'restore', 'fork', 'standby'],

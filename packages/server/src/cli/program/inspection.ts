@@ -12,14 +12,11 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     'Show the state of the cluster. Exit code: 0 healthy, 3 degraded, 4 no primary.',
     () => import('../commands/status.ts'),
   ).option('--watch', 'refresh every second until Ctrl-C');
-  define(
-    program,
-    'url',
-    'Print the connection string, with the password.',
-    () => import('../commands/url.ts'),
-  ).addOption(
-    new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
-  );
+  define(program, 'url', 'Print the connection string, with the password.', () => import('../commands/url.ts'))
+    .addOption(
+      new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
+    )
+    .option('--member <id>', 'connect directly to this member');
   define(
     program,
     'psql',
@@ -29,6 +26,7 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     .addOption(
       new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
     )
+    .option('--member <id>', 'connect directly to this member')
     .option('--built-in', 'use the built-in client even if there is a psql')
     .argument('[args...]', "psql's own arguments")
     .allowUnknownOption();
@@ -90,6 +88,8 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     .addOption(
       new Option('--order <column>', 'the column to sort by').choices(['total', 'calls', 'mean']).default('total'),
     )
+    .option('--role <name>', 'only the statements of this role')
+    .option('--database <name>', 'only the statements in this database')
     .option('--limit <count>', 'how many statements to show', integerParser(1, 5000), 20);
   define(
     activity,
@@ -103,6 +103,12 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     'Replace the pooled backends. Clients stay connected.',
     () => import('../commands/workload/reconnect.ts'),
   ).option('--database <name>', 'only the backends of this database');
+  define(
+    program.command('notify').description('Try the webhook that gets alarms.'),
+    'test',
+    'Send a test message to notify.url.',
+    () => import('../commands/notify-test.ts'),
+  );
   define(
     program,
     'explain',
