@@ -22,7 +22,11 @@ export const isLoopbackUrl = ({ hostname }: URL): boolean =>
   hostname === 'localhost' || hostname === '[::1]' || (isIPv4(hostname) && hostname.startsWith('127.'));
 
 export function parseLdapOptions(given: MethodOptions): LdapOptions {
-  const options = new Map([...given].flatMap(entry => (entry[0] === 'ldapurl' ? expandLdapUrl(entry[1]) : [entry])));
+  // PostgreSQL resets the scope with each option, so that rules with `ldapbinddn` after the URL need not name one.
+  const urlScope = [...given.keys()].at(-1) === 'ldapurl' ? 'base' : 'sub';
+  const options = new Map(
+    [...given].flatMap(entry => (entry[0] === 'ldapurl' ? expandLdapUrl(entry[1], urlScope) : [entry])),
+  );
   const get = (name: string): string | undefined => options.get(`ldap${name}`);
   const scheme = get('scheme') ?? 'ldap';
   if (scheme !== 'ldap' && scheme !== 'ldaps') throw new RuleError('ldapscheme is ldap or ldaps');
@@ -47,7 +51,8 @@ export function parseLdapOptions(given: MethodOptions): LdapOptions {
 }
 
 function parseSearch(get: (name: string) => string | undefined): LdapSearch {
-  const [baseDn, attribute, filter, scope = 'sub'] = ['basedn', 'searchattribute', 'searchfilter', 'scope'].map(get);
+  const [baseDn, attribute, given, scope = 'sub'] = ['basedn', 'searchattribute', 'searchfilter', 'scope'].map(get);
+  const filter = given && toStrictFilter(given);
   if (baseDn === undefined) throw new RuleError('ldap needs ldapbasedn, ldapprefix or ldapsuffix');
   if (attribute !== undefined && filter !== undefined)
     throw new RuleError('ldapsearchattribute cannot be combined with ldapsearchfilter');
@@ -57,8 +62,14 @@ function parseSearch(get: (name: string) => string | undefined): LdapSearch {
   return { baseDn, scope, filter: filter ?? `(${attribute ?? 'uid'}=$username)`, bindDn: get('binddn') || null };
 }
 
-/** Returns the options that a URL of RFC 4516 stands for. Its scope is `base` unless it names another. */
-function expandLdapUrl(url: string): readonly (readonly [string, string])[] {
+/** PostgreSQL's libldap also takes spaces between the parts, and the escapes of RFC 1960. `ldapts` does not. */
+const toStrictFilter = (filter: string): string =>
+  filter
+    .replace(/\\([()*\\])/g, (_, mark: string) => `\\${mark.charCodeAt(0).toString(16)}`)
+    .replace(/(?<=\(\s*[&|!]?)\s+|(?<=\))\s+(?=[()])/g, '');
+
+/** Returns the options that a URL of RFC 4516 stands for. */
+function expandLdapUrl(url: string, defaultScope: LdapSearch['scope']): readonly (readonly [string, string])[] {
   const match = LDAP_URL.exec(url);
   if (match === null) throw new RuleError('ldapurl has the form ldap[s]://host[:port]/basedn[?attribute?scope?filter]');
   const [, scheme, server, port, basedn, attributes, scope, searchfilter] = match;
@@ -69,7 +80,7 @@ function expandLdapUrl(url: string): readonly (readonly [string, string])[] {
     basedn,
     searchfilter,
     searchattribute: attributes?.split(',')[0],
-    scope: scope?.toLowerCase() || 'base',
+    scope: scope?.toLowerCase().replace(/(?<=^sub)tree$|(?<=^one)level$/, '') || defaultScope,
   };
   try {
     return Object.entries(parts).flatMap(([name, value]) =>
