@@ -23,6 +23,12 @@ async function prepare() {
   return { cluster, applier, up };
 }
 
+test('G16: a new cluster does not start without the rules of its file', async () => {
+  const { cluster, applier } = await prepare();
+  applier.write('understudy.yaml', 'accessRules: local all all peer');
+  expect(await cluster.up('--replicas', '0')).toMatchObject({ code: 2, stderr: expect.stringContaining('socketDir') });
+});
+
 test('G16: a start applies what has changed, undoes no lock-out, and serves in spite of a mistake', async () => {
   const { cluster, applier, up } = await prepare();
   const file = (limit: number, more = '') => `accessRules: host all all all scram-sha-256

@@ -2,6 +2,8 @@
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
+import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
+import { checkAccessRules } from '@understudy/postgres/config';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
@@ -50,8 +52,13 @@ export async function startSupervisor(
     loadedSettings.file && (await loadDeclaredFile(loadedSettings.file, { cwd: process.cwd(), env: process.env }));
   // Data from elsewhere has its roles, so a missing password must not hold up a recovery.
   const isEmpty = options.origin === null && loadedSettings.settings.standby.of === null;
-  if (declared?.problems.length && isEmpty && !(await isAccessible(clusterPaths(directory).state)))
-    throw toDeclarationsError(declared.file, declared.problems);
+  if (declared !== null && isEmpty && !(await isAccessible(clusterPaths(directory).state))) {
+    if (declared.problems.length > 0) throw toDeclarationsError(declared.file, declared.problems);
+    // A refusal after the start would leave the cluster without rules.
+    const hasUnixSocket = loadedSettings.settings.socketDir !== null;
+    const target = { superuserRole: DEFAULT_SUPERUSER, canRoutersLogInWithoutPassword: true, hasUnixSocket };
+    if (declared.accessRules) checkAccessRules(declared.accessRules, target);
+  }
   const hasObjects = declared !== null && declared.roles.size + declared.databases.size > 0;
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, {
     ...options,
