@@ -25,7 +25,7 @@ export interface AccessRulesTarget extends RouterAbilities {
 /** Returns what the operator should know about the rules, as sentences. Throws `bad-access-rules`. */
 export function checkAccessRules(text: string, target: AccessRulesTarget): readonly string[] {
   const inspected = inspectAccessRules(text);
-  const problems = listProblems(inspected, target);
+  const problems = [...listProblems(inspected, target), ...listUnparsedPasswords(text, inspected)];
   if (problems.length > 0) throw toAccessRulesError(problems);
   return listNotes(inspected, target.superuserRole);
 }
@@ -33,6 +33,18 @@ export function checkAccessRules(text: string, target: AccessRulesTarget): reado
 /** Returns the problems that the rules would have in every cluster. */
 export const listAccessRuleProblems = (text: string): readonly RuleProblem[] =>
   listProblems(inspectAccessRules(text), { canRoutersLogInWithoutPassword: true, hasUnixSocket: true });
+
+/** The parser cannot refuse these, because rules that are stored already may have such a comment. */
+const listUnparsedPasswords = (text: string, { problems }: InspectedRules): readonly RuleProblem[] =>
+  problems.some(({ message }) => message.includes('ldapbindpasswd'))
+    ? []
+    : text
+        .split('\n')
+        .flatMap((each, index) =>
+          /ldapbindpasswd=\S/.test(each)
+            ? { line: index + 1, message: 'remove ldapbindpasswd, because comments and unused lines are stored too' }
+            : [],
+        );
 
 function listProblems({ rules, problems }: InspectedRules, routers: RouterAbilities): readonly RuleProblem[] {
   const impossible = (routers.canRoutersLogInWithoutPassword ? [] : rules.filter(needsTrustedRouter)).map(

@@ -44,6 +44,8 @@ describe('an ordinary pg_hba.conf', () => {
     ['hostgssenc all all all gss', 'lock out'],
     ['host all all 10.0.0.0/8 reject\nhost all app 10.1.0.0/16 trust', 'lock out'],
     ['local all all peer', 'socketDir'],
+    [`${LDAP} # ldapbindpasswd=secret`, /line 1: .*ldapbindpasswd/],
+    [`${LDAP}\nhostgssenc all all all ldap ldapbindpasswd=secret`, /line 2: .*ldapbindpasswd/],
     [Buffer.from(ORDINARY, 'utf16le').toString(), 'UTF-8'],
   ])('is refused as %j', (text, reason) => {
     expect(() => checkAccessRules(text, TARGET)).toThrow(reason);
