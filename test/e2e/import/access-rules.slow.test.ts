@@ -103,6 +103,13 @@ describe.runIf(has('postgresql-15'))("the access rules of an import from Debian'
     expect(await listAdmitted(cluster.port)).toEqual(['127.0.0.3']);
   });
 
+  test('can all be `local` if the router has a socket', async () => {
+    const cluster = await prepare();
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), JSON.stringify({ socketDir: cluster.parent }));
+    const rules = writeRules('local all all peer\n');
+    expectSuccess(await cluster.up(...PHYSICAL, '--from', urlOf('reader'), '--access-rules', rules));
+  });
+
   test('G16: are the last that a copy has seen, after a kill and without the source', async () => {
     const cluster = await prepare();
     expectSuccess(await cluster.up(...PHYSICAL, '--from', urlOf('copier'), '--follow'));

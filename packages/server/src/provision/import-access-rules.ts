@@ -16,7 +16,7 @@ const ADVICE =
   'Give the rules with `--access-rules FILE` or `accessRules`, or admit every role that has a password with `--access-rules none`';
 
 /** What the operator has chosen. In a text of rules, an empty one means that the cluster has none. */
-export interface ImportAccessOptions extends Pick<AccessRulesTarget, 'canRoutersLogInWithoutPassword'> {
+export interface ImportAccessOptions extends Omit<AccessRulesTarget, 'superuserRole'> {
   /** The `accessRules` of the configuration file. Each start compares the cluster's with them, so nothing is added. */
   readonly declared: string | null;
   /** The rules of `--access-rules`. */
@@ -130,8 +130,7 @@ export class ImportedRules {
   }
 
   #check(text: string): readonly string[] {
-    const { canRoutersLogInWithoutPassword } = this.#options;
-    return checkAccessRules(text, { superuserRole: this.#source.superuserRole, canRoutersLogInWithoutPassword });
+    return checkAccessRules(text, { ...this.#options, superuserRole: this.#source.superuserRole });
   }
 
   async #listAdminRules(text: string, databases: readonly string[]): Promise<readonly string[]> {

@@ -178,5 +178,6 @@ async function readImportAccess(
     const why = `${file!.path} has \`accessRules\`, which would replace these rules`;
     throw new UnderstudyError('bad-option', { option: '--access-rules', why, command: 'up' });
   }
-  return { declared, given, adminHosts: [settings.host], canRoutersLogInWithoutPassword: true };
+  const hasUnixSocket = settings.socketDir !== null;
+  return { declared, given, adminHosts: [settings.host], canRoutersLogInWithoutPassword: true, hasUnixSocket };
 }
