@@ -32,6 +32,3 @@ export function toCustomerNetwork(address: string): string {
   const [head = [], tail = []] = normalized.split('::').map(part => (part === '' ? [] : part.split(':')));
   return [...head, ...Array<string>(8 - head.length - tail.length).fill('0'), ...tail].slice(0, 4).join(':');
 }
-
-/** Takes a normalized address. */
-export const isLoopbackAddress = (address: string): boolean => address.startsWith('127.') || address === '::1';

@@ -5,6 +5,7 @@ import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type AccessRule, MAX_NAME_BYTES } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
   authUnavailableError,
@@ -22,7 +23,7 @@ import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from
 import type { ProxyOptions } from '../options.ts';
 import { authenticatePeer } from '../peers/serve-peer.ts';
 import { checkAccess, type LoginRequest } from './access-check.ts';
-import { isInNetwork, isLoopbackAddress, normalizeAddress } from './addresses.ts';
+import { isInNetwork, normalizeAddress } from './addresses.ts';
 import { type AuthenticationResult, authenticateClient, type LoginProof } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
 import type { LoginAttempt } from './failed-login-log.ts';
@@ -117,7 +118,7 @@ export class ClientAcceptor {
       switch (handshake.kind) {
         case 'startup': {
           const isOwn = (host: string): boolean =>
-            isLoopbackAddress(host) || host === normalizeAddress(socket.localAddress ?? '');
+            isLoopback(host) || host === normalizeAddress(socket.localAddress ?? '');
           const isOnThisMachine = isOwn(peer.host) && isOwn(address.host);
           return await this.#login(handshake, address, { isUnixSocket: isUnix, isOnThisMachine });
         }
