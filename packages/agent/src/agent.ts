@@ -183,7 +183,7 @@ export class Agent {
       onError: error =>
         emit('action-failed', `The cluster's settings could not be applied on ${options.member}: ${error.message}`),
     });
-    this.#accessSync = new AccessRulesSync(deps.server, () => this.wake());
+    this.#accessSync = new AccessRulesSync(deps.server, () => this.wake(), options.ignoresLocalRules);
     this.#lagSync = new SimulatedLagSync(deps.server, error =>
       this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );

@@ -27,6 +27,8 @@ export interface AgentOptions {
    * while the store is slow, so a primary needs no lease.
    */
   readonly hasLocalStore?: true;
+  /** True if no router has a Unix socket, so that `local` access rules admit nobody. */
+  readonly ignoresLocalRules?: boolean;
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly server: Pick<ServerSettings, 'locale' | 'memoryBytes' | 'logFormat'>;

@@ -79,6 +79,12 @@ describe.runIf(process.platform === 'linux')('access rules on one machine', () =
     expect(await login({ user: 'outsider' })).toContain('no pg_hba.conf entry');
   });
 
+  it('G16: `local` rules open no way to a member while the router has no Unix socket', async () => {
+    expectSuccess(await setRules(`local all all peer\n${RULES}`));
+    for (const { port } of (await cluster.status()).members)
+      expect(await tryQuery({ port, user: 'outsider' })).toContain('rejects connection');
+  });
+
   it('hold for direct clients, until they are reset', async () => {
     expectSuccess(await setRules(RULES));
     const direct = async (user: string, address: string): Promise<string> => {

@@ -19,6 +19,7 @@ const RETRY_MS = 5000;
 export class AccessRulesSync {
   readonly #server: PostgresServer;
   readonly #onChange: () => void;
+  readonly #ignoresLocalRules: boolean;
   readonly #privileged: PrivilegedRolesWatch;
   /** The file's text, the version of the rules and the privileged roles when they last agreed. */
   #synced: {
@@ -36,7 +37,8 @@ export class AccessRulesSync {
   #needsReload = false;
   #failure: { readonly message: string; readonly retryAtMs: number } | null = null;
 
-  constructor(server: PostgresServer, onChange: () => void) {
+  constructor(server: PostgresServer, onChange: () => void, ignoresLocalRules = false) {
+    this.#ignoresLocalRules = ignoresLocalRules;
     this.#server = server;
     this.#onChange = onChange;
     this.#privileged = new PrivilegedRolesWatch(server);
@@ -108,7 +110,10 @@ export class AccessRulesSync {
     const wanted =
       access === undefined
         ? text
-        : withManagedHbaRules(withAccessBlock(text, access, hasTls, this.#privileged.roles), spec);
+        : withManagedHbaRules(
+            withAccessBlock(text, access, hasTls, this.#privileged.roles, this.#ignoresLocalRules),
+            spec,
+          );
     if (wanted !== text) return await this.#write(wanted);
     // The previous agent may have ended between writing the file and the reload.
     if (this.#synced === null && access !== undefined && this.#server.pid !== null) this.#server.reload();

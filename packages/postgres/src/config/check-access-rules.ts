@@ -85,6 +85,10 @@ function listNotes({ rules, translated }: InspectedRules, user: string): readonl
       rules.filter(excludesPrivilegedRoles),
       'superusers and replication roles are refused unless they are named',
     ),
+    ...note(
+      rules.filter(({ ldap }) => ldap && 'bindDn' in ldap.dn && ldap.dn.bindDn !== null),
+      'each router needs the password of ldapbinddn in its proxy.ldapPasswordFile',
+    ),
     ...note(rules.filter(sendsClearText), 'passwords reach the directory in clear text; use ldaptls=1 or ldaps'),
     ...(admitsSuperuser
       ? []

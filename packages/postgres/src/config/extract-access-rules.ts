@@ -21,7 +21,8 @@ export function extractAccessRules(
   const ownLines = withoutManagedBlock(hba);
   // The empty lines keep the numbers in a message right. A comment that ends in a backslash continues.
   const uncommented = ownLines.replace(/^[ \t]*#(?:.*\\\r?\n)*.*/gm, comment => comment.replace(/.+/g, ''));
-  const accessRules = original ?? withNameMaps(uncommented, ident);
+  // The rules are stored in the cluster and its backups.
+  const accessRules = original ?? withNameMaps(uncommented.replace(/#.*ldapbindpasswd=.*/g, ''), ident);
   try {
     const rules = parseAccessRules(accessRules);
     // A member sees the router's address, whereas access rules apply to the client's.

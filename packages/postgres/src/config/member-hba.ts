@@ -186,19 +186,22 @@ function formatLine(type: AccessRule['type'], set: LoginSet, address: string, me
  * Returns the text of pg_hba.conf with the block at its top, or without it if there are no rules.
  *
  * @param privileged By default, the roles for which the present block was written.
+ * @param ignoresLocalRules True if no router has a Unix socket, for whose clients the member would have to admit it.
  */
 export function withAccessBlock(
   hba: string,
   { version, text }: ClusterAccess,
   hasMachineTls: boolean,
   privileged: PrivilegedRoles | null = JSON.parse(readComment(hba, PRIVILEGED_PREFIX) ?? 'null'),
+  ignoresLocalRules = false,
 ): string {
   if (text === null) return withoutAccessBlock(hba);
   const [, writtenVersion, digest] = BLOCK_HEADER.exec(hba) ?? [];
   const otherLines = Number(writtenVersion) === version ? digest : digestOtherLines(hba);
   const header = `version ${version}, other lines ${otherLines}. Change them with \`understudy config access set\``;
+  const usable = parseAccessRules(text).filter(rule => !ignoresLocalRules || isForTcp(rule));
   const lines = [
-    ...renderByPrivilege(parseAccessRules(text), privileged, rules => renderMemberRules(rules, hasMachineTls)),
+    ...renderByPrivilege(usable, privileged, rules => renderMemberRules(rules, hasMachineTls)),
     formatComment(ORIGINAL_PREFIX, text),
     ...(privileged === null ? [] : [formatComment(PRIVILEGED_PREFIX, JSON.stringify(privileged))]),
   ];

@@ -51,6 +51,11 @@ describe('an ordinary pg_hba.conf', () => {
     expect(() => checkAccessRules(text, TARGET)).toThrow(reason);
   });
 
+  it("reminds of the searcher's password", () => {
+    const rule = 'host all app all ldap ldapserver=localhost ldapbasedn=a ldapbinddn=b';
+    expect(checkAccessRules(rule, TARGET)).toContainEqual(expect.stringContaining('proxy.ldapPasswordFile'));
+  });
+
   it('may admit only the Unix socket, if there is one', () => {
     expect(checkAccessRules('local all all md5', { ...TARGET, hasUnixSocket: true })).toEqual([
       expect.stringContaining('No rule admits postgres'),

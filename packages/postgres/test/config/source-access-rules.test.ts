@@ -19,6 +19,7 @@ test.each([
     'hostssl all all all cert map=m',
     { accessRules: 'hostssl all all all cert map=m\nmap m a b\n' },
   ],
+  ['a password in a comment', 'host all all all md5 # ldapbindpasswd=x', { accessRules: 'host all all all md5 ' }],
   ['a server with PAM', `# a\n${RULES}host all all all pam\n`, problem('line 4')],
 ])('the access rules of %s', (_, hba, expected) => {
   expect(extractAccessRules(hba, 'm a b\nother c d')).toEqual(expected);

@@ -99,6 +99,7 @@ export async function startSupervisor(
       port,
       applyDelayMs,
       hasLocalStore: true,
+      ignoresLocalRules: settings.socketDir === null,
       extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
     }),
     remoteRouters: null,
