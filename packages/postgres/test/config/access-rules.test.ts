@@ -1,6 +1,6 @@
 import { findAccessRule, type LoginAttempt } from '@understudy/core/cluster';
+import { isInNetwork } from '@understudy/os';
 import { describe, expect, it } from 'vitest';
-import { isInNetwork } from '../../../proxy/src/auth/addresses.ts';
 import { hasIgnoredEdits, withAccessBlock } from '../../src/config/member-hba.ts';
 import { parseAccessRules } from '../../src/config/parse-access-rules.ts';
 

@@ -10,8 +10,8 @@ import {
   OWN_ROLES,
   usesRoleMembership,
 } from '@understudy/core/cluster';
+import { isInNetwork } from '@understudy/os';
 import { authUnavailableError } from '@understudy/router';
-import { isInNetwork } from './addresses.ts';
 import { accessDeniedError, authenticationFailedError } from './login-errors.ts';
 import type { RoleMembership } from './verifier-store.ts';
 

@@ -6,6 +6,7 @@ import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type AccessRule, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
+import { isInNetwork } from '@understudy/os';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
   authUnavailableError,
@@ -23,7 +24,7 @@ import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from
 import type { ProxyOptions } from '../options.ts';
 import { authenticatePeer } from '../peers/serve-peer.ts';
 import { checkAccess, type LoginRequest } from './access-check.ts';
-import { isInNetwork, normalizeAddress } from './addresses.ts';
+import { normalizeAddress } from './addresses.ts';
 import { type AuthenticationResult, authenticateClient, type LoginProof } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
 import type { LoginAttempt } from './failed-login-log.ts';

@@ -219,8 +219,8 @@ export class ScramVerifierStore {
   }
 
   /**
-   * Returns true if the client has matched a verifier or hash of the users file that the servers no longer accept. Unlike a
-   * password, a verifier is tried only with the keys from a client's login.
+   * Returns true if the client has matched a verifier or hash of the users file that the servers no longer accept.
+   * Unlike a password, it is tried only with the keys from a client's login.
    */
   async isOutdated(identity: ClientIdentity, database: string): Promise<boolean> {
     const { secrets } = this.#options;

@@ -2,10 +2,10 @@
 // given, or else the source's. A copy that follows gets the source's rules as they are at the cutover.
 
 import { lookup } from 'node:dns/promises';
-import { BlockList, isIPv6 } from 'node:net';
+import { isIPv6 } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type AdminOrigin, blockingResult, type CheckResult, listMissingAdminRules } from '@understudy/core/import';
-import { succeeds } from '@understudy/os';
+import { isInNetwork, succeeds } from '@understudy/os';
 import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import { type AccessRulesTarget, checkAccessRules, parseAccessRules } from '@understudy/postgres/config';
 import { readSourceAccessRules, type SourceAccessRules } from '@understudy/postgres/instance';
@@ -146,15 +146,8 @@ async function findAdminOrigins(hosts: ImportAccessOptions['adminHosts']): Promi
   const addresses = found
     .flat()
     .map(({ address }) => address.replace(/^(127\..*|0\.0\.0\.0)$/, '127.0.0.1').replace(/^::$/, '::1'));
-  return [...new Set(addresses)].map(address => {
-    const [family, bits] = isIPv6(address) ? (['ipv6', 128] as const) : (['ipv4', 32] as const);
-    const isFrom = (cidr: string): boolean => {
-      const [base = '', prefix] = cidr.split('/');
-      if (isIPv6(base) !== isIPv6(address)) return false;
-      const list = new BlockList();
-      list.addSubnet(base, Number(prefix), family);
-      return list.check(address, family);
-    };
-    return { network: `${address}/${bits}`, isFrom };
-  });
+  return [...new Set(addresses)].map(address => ({
+    network: `${address}/${isIPv6(address) ? 128 : 32}`,
+    isFrom: cidr => isInNetwork(address, cidr),
+  }));
 }
