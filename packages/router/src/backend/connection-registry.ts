@@ -14,6 +14,12 @@ const MAX_LOCAL_DELIVERY_MS = 200;
 /** The reason with which the registry closes a connection. */
 export class FormerServerError extends Error {}
 
+/**
+ * A change of the primary takes each replica out of the topology for a moment, one after another. A read can therefore
+ * lose one connection for each replica through no fault of its own, and such a loss does not use up its attempts.
+ */
+export class ReplicaWithdrawnError extends FormerServerError {}
+
 /** A `BackendConnection`, or a replication client's pipe to the primary. */
 type Registered = Pick<BackendConnection, 'member' | 'address' | 'term' | 'socket' | 'destroy'>;
 
@@ -71,7 +77,9 @@ export class ConnectionRegistry {
     const decision = decideOnConnection({ member, address, role, term, work }, this.#topology);
     if (decision !== 'finish-soon') this.#stopFinishing(connection);
     if (decision === 'keep') return;
-    const cause = new FormerServerError(describeChange(role, member));
+    const isPrimaryChanging = this.#topology.primary.kind !== 'open' || term < this.#topology.term;
+    const Cause = role === 'replica' && isPrimaryChanging ? ReplicaWithdrawnError : FormerServerError;
+    const cause = new Cause(describeChange(role, member));
     switch (decision) {
       case 'close':
         return connection.destroy(cause);

@@ -10,6 +10,7 @@ import {
   type Retry,
 } from '@understudy/core/continuity';
 import type { BackendConnection } from '../backend/connection.ts';
+import { ReplicaWithdrawnError } from '../backend/connection-registry.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { RouterFailure } from '../errors.ts';
 import { COMMIT_TAG } from '../frontend/in-flight-queue.ts';
@@ -52,6 +53,8 @@ export function handleConnectionLoss(components: Components, loop: SessionLoop, 
   const { context, state } = components;
   const { from, lost } = loss;
   if (state.transaction?.connection === from) findUnnoticedWrites(components);
+  if (loss.cause instanceof ReplicaWithdrawnError)
+    for (const { request } of lost) request.progress.recordAttempt({ kind: 'withdrawn' });
   const facts = describeLoss(components, loss);
   const decision = decideContinuity(facts);
   if (decision.kind === 'disconnect') {
@@ -77,6 +80,7 @@ export function handleConnectionLoss(components: Components, loop: SessionLoop, 
     case 'abandon': {
       const isUnknown = decision.requests.some(each => each.kind === 'fail' && each.error === 'outcome-unknown');
       if (isUnknown || transaction !== null) context.stats.countRetry(isUnknown ? 'commit-unknown' : 'given-up');
+      else if (decision.requests.some(each => each.kind === 'fail')) context.stats.countRetry('failed');
       if (transaction !== null) {
         if (hasLostCommit(loss)) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();

@@ -55,6 +55,7 @@ export async function resolveLostRequest(
   }
   if (decision.kind !== 'fail') return;
   if (doubt.kind === 'begin') context.stats.countRetry('given-up');
+  else if (doubt.kind !== 'commit' && doubt.kind !== 'rolled-back') context.stats.countRetry('failed');
   waiter.fail(request, toRouterFailure(decision, mayHaveHadOutsideEffects(components)));
 }
 

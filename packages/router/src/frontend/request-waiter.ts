@@ -57,7 +57,7 @@ export class RequestWaiter {
     else if (head !== undefined && error instanceof RouterFailure) this.failStatement(head, error);
     else if (head !== undefined) {
       head.progress.recordAttempt({ kind: 'no-connection' });
-      if (head.progress.isOutOfConnectAttempts) this.fail(head, noServerAvailableError(error.message));
+      if (head.progress.isOutOfConnectAttempts) this.#giveUp(head, noServerAvailableError(error.message));
     }
     this.#resume();
   };
@@ -145,6 +145,13 @@ export class RequestWaiter {
     queue.markDispatched(request);
   }
 
+  /** Fails a request that has found no server, and counts it for the report on a failover. */
+  #giveUp(request: ClientRequest, failure: RouterFailure): void {
+    const { queue, context } = this.#components;
+    if (queue.head === request) context.stats.countRetry('failed');
+    this.fail(request, failure);
+  }
+
   /**
    * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if the
    * request has used up `holdTimeoutMs`.
@@ -155,11 +162,11 @@ export class RequestWaiter {
     const remainingMs = inFlight.beginOrContinueHold(request, context) - performance.now();
     if (remainingMs <= 0) {
       stats.holdFailures['timed-out'] += 1;
-      return this.fail(request, noPrimaryError(topologyTracker.noPrimaryReason));
+      return this.#giveUp(request, noPrimaryError(topologyTracker.noPrimaryReason));
     }
     if (!topologyTracker.canHoldMore) {
       stats.holdFailures.full += 1;
-      return this.fail(request, tooManyWaitingForPrimaryError());
+      return this.#giveUp(request, tooManyWaitingForPrimaryError());
     }
     request.progress.beginHold(performance.now());
     const topologyWait = topologyTracker.waitForNextTopology(Math.min(remainingMs, maxWaitMs));

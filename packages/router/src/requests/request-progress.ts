@@ -28,6 +28,8 @@ export type AttemptOutcome =
   | { readonly kind: 'failed' }
   /** The connection was lost at `atMs` (monotonic clock). */
   | { readonly kind: 'lost'; readonly member: string; readonly atMs: number }
+  /** A change of the primary has taken the replica away. This precedes `lost`, which then counts no failure. */
+  | { readonly kind: 'withdrawn' }
   /** The response is unusable because an earlier request must be retried. */
   | { readonly kind: 'discarded' }
   /** The server has skipped the request, because its preamble failed. */
@@ -197,6 +199,7 @@ class Progress {
         this.#sharingFailures += outcome.mayShareAgain ? 1 : MAX_SHARING_FAILURES;
         return;
       case 'skipped':
+      case 'withdrawn':
       case 'discarded':
       case 'stale':
       case 'no-lane':

@@ -6,6 +6,7 @@
 import { performance } from 'node:perf_hooks';
 import { type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import { ReplicaWithdrawnError } from '../backend/connection-registry.ts';
 import { EMPTY_LIST } from '../backend/deque.ts';
 import { INTERNAL } from '../backend/pending-responses.ts';
 import { completeRequest } from '../frontend/completion.ts';
@@ -195,6 +196,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
 
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void {
     this.#components.context.stats.countRetry(`lane-${reason}`);
+    if (from.closeReason.error instanceof ReplicaWithdrawnError)
+      read.request.progress.recordAttempt({ kind: 'withdrawn' });
     if (reason === 'lost')
       return this.#retry(read, from, { kind: 'lost', member: from.member, atMs: performance.now() });
     if (reason === 'slow') return this.#retry(read, from, { kind: 'slow', member: from.member, ranMs: MAX_READ_MS });

@@ -20,6 +20,7 @@ const OUTCOME_LABELS = {
     'rolled back with error 40001, because the router could not repeat the work on the new primary with the same results',
   ],
   'given-up': ['error', 'transaction', 'rolled back, because the router could not repeat the work'],
+  failed: ['error', 'statement', 'found no server, or could not be run again'],
   'session-closed': ['error', 'session', 'closed, because locks, notifications or other session state were lost'],
   'commit-committed': ['unnoticed', 'COMMIT', 'had reached the new primary, and succeeded'],
   'carried-over': ['unnoticed', 'open transaction', 'continued on the new primary'],

@@ -14,3 +14,9 @@ test('groups the outcomes by what an operator has to do, the worst first', () =>
     /\. Check the data: 2 transactions [^.]*\. Clients got an error[^.]*: 1 transaction [^.]*\. Clients noticed only a delay: 12 open [^.]*\.$/,
   );
 });
+
+test('G14: a failed statement is reported before the work that was only delayed', () => {
+  expect(formatInterruptedWorkCounts({ 'carried-over': 1, failed: 1 })).toMatch(
+    /Clients got an error[^.]*: 1 statement [^.]*\. Clients noticed only a delay/,
+  );
+});

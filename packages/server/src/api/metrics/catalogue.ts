@@ -239,7 +239,7 @@ const DECLARED_METRICS = {
   router_retries_total: {
     type: 'counter',
     labels: ['cause'],
-    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), stale (the replica turned out to be behind), overdue (it gave no answer), primary-away (a read has left a primary that did not answer), blocked (its replay waits for another read), preamble (a statement that the router sent ahead of it failed), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
+    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), stale (the replica turned out to be behind), overdue (it gave no answer), primary-away (a read has left a primary that did not answer), blocked (its replay waits for another read), preamble (a statement that the router sent ahead of it failed), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Statements that found no server, or could not be run again: failed. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
   },
   router_workers: { type: 'gauge', labels: [], help: 'Threads that serve clients.' },
   router_event_loop_utilization_ratio: {

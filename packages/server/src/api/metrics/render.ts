@@ -48,6 +48,7 @@ const RETRY_CAUSES = [
   'commit-rolled-back',
   'commit-unknown',
   'given-up',
+  'failed',
   'session-closed',
 ];
 
