@@ -200,9 +200,12 @@ export class ClientRegistry {
     targets,
   }: ClientsRequest & { readonly kind: 'stop-clients' }): Pick<ClientsResponse, 'signalled' | 'holders'> {
     const holders: BackendHolder[] = [];
-    const signalled = targets.flatMap(({ id, stateTag }) => {
+    const signalled = targets.flatMap(({ id, stateTag, transactionTag }) => {
       const client = this.#clients.get(Number(id));
-      if (!client || (stateTag !== undefined && stateTag !== client.session?.describe(0).stateTag)) return [];
+      if (!client) return [];
+      const now = describeClient(client, 0);
+      if ((stateTag ?? now.stateTag) !== now.stateTag) return [];
+      if ((transactionTag ?? now.transactionTag) !== now.transactionTag) return [];
       holders.push(...this.listHolders([], [[Number(id), client]]));
       this.signalLocal(Number(id), action);
       return id;
@@ -227,6 +230,7 @@ function describeClient(client: ConnectedClient, nowMs: number): ReportedClient 
     stateAgeMs: described?.stateAgeMs ?? connectedMs,
     stateTag: described?.stateTag ?? '',
     transactionAgeMs: described?.transactionAgeMs ?? null,
+    transactionTag: described?.transactionTag ?? '',
     waitEvent: described?.waitEvent ?? null,
     statement: described?.statement ?? '',
     pins: session?.pinReasons ?? [],

@@ -80,6 +80,7 @@ const createRow = (client: RouterClient, proxy: string | null, worker: number | 
   stateAgeMs: client.stateAgeMs,
   stateTag: client.stateTag,
   transactionAgeMs: client.transactionAgeMs,
+  transactionTag: client.transactionTag,
   waitEvent: client.waitEvent,
   pins: client.pins,
   lastRoute: client.lastRoute,

@@ -1,6 +1,13 @@
 // Selects, orders and counts the sessions of the list.
 
-import type { ActivityResponse, ClientFilter, ClientGroup, SessionActivity } from './types.ts';
+import type {
+  ActivityAction,
+  ActivityResponse,
+  ClientFilter,
+  ClientGroup,
+  ListedWork,
+  SessionActivity,
+} from './types.ts';
 
 const MAX_GROUPS = 20;
 /** Healthy transactions block each other all the time, but briefly. */
@@ -30,6 +37,15 @@ export function matchesFilter(session: SessionActivity, filter: ClientFilter): b
     (!filter.pinned || session.pins.length > 0) &&
     (!filter.blocking || (headsLockQueue(session) && (transactionAgeMs ?? stateAgeMs) >= MIN_BLOCKING_AGE_MS))
   );
+}
+
+/**
+ * Returns true if the action would hit other work than `listed`: a cancel another statement, or a termination another
+ * transaction. A session that was idle and is idle again has no work to lose.
+ */
+export function hasMovedOn(session: ListedWork, listed: ListedWork, action: ActivityAction): boolean {
+  if (action === 'cancel') return session.stateTag !== listed.stateTag;
+  return session.transactionTag !== listed.transactionTag && !(session.state === 'idle' && listed.state === 'idle');
 }
 
 function getRank(session: SessionActivity): number {

@@ -17,6 +17,8 @@ export interface RouterClient {
   /** An opaque value that changes with each statement. */
   readonly stateTag: string;
   readonly transactionAgeMs: number | null;
+  /** An opaque value that changes with each transaction. Outside a transaction, it changes with each statement. */
+  readonly transactionTag: string;
   /** The cause of a wait, on a server (`Lock:relation`) or in the router (`Router:ServerConnection`). */
   readonly waitEvent: string | null;
   /** The kinds of state that keep the client on its connection to the primary. */
@@ -95,7 +97,12 @@ export interface ActivityResponse extends ActivityGaps {
 
 export type ActivityAction = 'cancel' | 'terminate';
 
+/** What a list showed about the work of a session. */
+export type ListedWork = Pick<RouterClient, 'state' | 'stateTag' | 'transactionTag'>;
+
 export interface StopRequest extends ClientFilter {
+  /** With one ID: the request is refused if the session has gone on to other work since that list. */
+  readonly listedAs?: ListedWork | undefined;
   readonly action: ActivityAction;
   readonly dryRun?: boolean | undefined;
 }
@@ -115,8 +122,6 @@ export interface ServerBackend extends Omit<RouterClient, 'id' | 'pins' | 'lastR
    * or a router's internal connection under a user's role.
    */
   readonly kind: 'user' | 'background' | 'protected' | 'startup';
-  /** Tells one transaction of a backend from the next, which in a pool may be another client's. */
-  readonly transactionTag: string;
   /** The result of pg_blocking_pids(), in which 0 is a prepared transaction. */
   readonly blockerPids: readonly number[];
   /** `DATABASE/RELATION`, as OIDs, which are the same on all members. */

@@ -2,6 +2,7 @@ import { expect, test } from 'vitest';
 import {
   type BackendHolder,
   type ClientFilter,
+  hasMovedOn,
   joinActivity,
   type MemberBackend,
   matchesFilter,
@@ -20,6 +21,7 @@ const CLIENT: RouterClient = {
   state: 'idle',
   stateAgeMs: 5000,
   stateTag: '',
+  transactionTag: '',
   transactionAgeMs: null,
   waitEvent: null,
   pins: [],
@@ -81,4 +83,13 @@ test.each<[ClientFilter, Partial<SessionActivity>, boolean]>([
   [{ blocking: true }, { blocks: ['1'], blockedBy: ['2'] }, false],
 ])('the filter %j on a client with %j gives %s', (filter, change, matches) => {
   expect(matchesFilter({ ...join({})[0]!, ...change }, filter)).toBe(matches);
+});
+
+test.each([
+  ['idle', 'idle', false],
+  ['idle', 'active', true],
+  ['idle in transaction', 'idle', true],
+])('a client that was %s and is now %s with other tags has moved on: %s', (before, state, expected) => {
+  const listed = { state: before, stateTag: 'a', transactionTag: 'a' };
+  expect(hasMovedOn({ state, stateTag: 'b', transactionTag: 'b' }, listed, 'terminate')).toBe(expected);
 });

@@ -7,6 +7,7 @@ import {
   type ClientFilter,
   describeActivityGaps,
   hasId,
+  hasMovedOn,
   matchesFilter,
   type SessionActivity,
   type StopRequest,
@@ -60,7 +61,7 @@ export class ActivityService {
     const matching = snapshot.sessions.filter(session => matchesFilter(session, request));
     const gaps = describeActivityGaps(snapshot.gaps);
     for (const id of ids ?? []) {
-      const why = checkId(id, matching, action, snapshot);
+      const why = checkId(id, matching, request, snapshot);
       if (why !== null) throw new UnderstudyError('session-not-stopped', { id, why });
     }
     const targets = matching.filter(session => findRefusal(session, action, snapshot) === null);
@@ -130,11 +131,13 @@ function describeCount(action: ActivityAction, count: number, verb: string): str
 function checkId(
   id: string,
   matching: readonly SessionActivity[],
-  action: ActivityAction,
+  { action, listedAs }: StopRequest,
   snapshot: ActivitySnapshot,
 ): string | null {
   const [session, namesake] = matching.filter(each => hasId(each, id));
   if (namesake) return 'two proxies have a client with this ID. Add --address';
+  if (session && listedAs && hasMovedOn(session, listedAs, action))
+    return 'it has gone on with other work since it was listed';
   if (session) return findRefusal(session, action, snapshot);
   if (snapshot.sessions.some(each => hasId(each, id))) return 'it does not match the other options';
   if (snapshot.backends.has(id)) return 'the process serves no client';

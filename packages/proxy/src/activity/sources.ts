@@ -12,8 +12,12 @@ export type ClientsRequest = { readonly workerIndex: number } & (
   | {
       readonly kind: 'stop-clients';
       readonly action: ActivityAction;
-      /** A client whose `stateTag` is given is left alone if that has changed. */
-      readonly targets: readonly { readonly id: string; readonly stateTag?: string }[];
+      /** A client is left alone if a tag that is given has changed. */
+      readonly targets: readonly {
+        readonly id: string;
+        readonly stateTag?: string;
+        readonly transactionTag?: string;
+      }[];
     }
 );
 

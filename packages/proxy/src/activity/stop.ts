@@ -38,18 +38,20 @@ export async function stopSessions(
 ): Promise<StopOutcome> {
   const { action } = request;
   const dependsOnStatement = action === 'cancel' || request.idleForMs !== undefined;
+  const dependsOnTransaction = request.listedAs !== undefined || request.blocking || request.inTransaction;
+  const unchanged = dependsOnStatement ? 'statement' : dependsOnTransaction ? 'transaction' : 'process';
   // The routers come first, because they would open new connections for their clients.
   const clients = (
-    await Promise.all(snapshot.workers.map(each => signalClients(each, sessions, action, dependsOnStatement)))
+    await Promise.all(snapshot.workers.map(each => signalClients(each, sessions, action, unchanged)))
   ).flat();
   const others = sessions.filter(({ proxy }) => proxy === null);
   const toTargets = ({ id, proxy, backends }: SessionActivity): MemberTarget[] =>
     backends.flatMap<MemberTarget>(key => {
       if (proxy !== null) return { backend: snapshot.backends.get(key) ?? toNewBackend(key), unchanged: 'process' };
       const backend = snapshot.backends.get(key);
-      const dependsOnTransaction = id !== key || request.blocking || request.inTransaction;
-      const unchanged = dependsOnStatement ? 'statement' : dependsOnTransaction ? 'transaction' : 'process';
-      return backend ? { backend, unchanged } : [];
+      // A backend that is not known to be a direct connection may serve another client in its next transaction.
+      const mayBePooled = id !== key && unchanged === 'process';
+      return backend ? { backend, unchanged: mayBePooled ? 'transaction' : unchanged } : [];
     });
   // A router only closes its client's connections and cancels their statements, which a function can ignore.
   const withBackends = action === 'terminate' ? [...clients, ...others] : others;
@@ -100,13 +102,16 @@ async function signalClients(
   worker: AnsweringWorker,
   sessions: readonly SessionActivity[],
   action: ActivityAction,
-  dependsOnStatement: boolean,
+  unchanged: SignalTarget['unchanged'],
 ): Promise<SessionActivity[]> {
   const own = sessions.filter(session => serves(worker, session));
   const signalled: SessionActivity[] = [];
   for (let start = 0; start < own.length; start += PAGE_SIZE) {
     const page = own.slice(start, start + PAGE_SIZE);
-    const targets = page.map(({ id, stateTag }) => (dependsOnStatement ? { id, stateTag } : { id }));
+    const targets = page.map(({ id, stateTag, transactionTag }) => ({
+      id,
+      ...{ statement: { stateTag }, transaction: { transactionTag }, process: {} }[unchanged],
+    }));
     const request = { kind: 'stop-clients', workerIndex: worker.worker - 1, action, targets } as const;
     const response = await askWorker(worker.router, request).catch(() => null);
     if (response === null) return [...signalled, ...own.slice(start).map(each => ({ ...each, backends: [] }))];

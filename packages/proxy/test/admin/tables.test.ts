@@ -66,6 +66,7 @@ it.each([
     state: 'idle',
     stateAgeMs: 0,
     stateTag: '',
+    transactionTag: '',
     transactionAgeMs: null,
     waitEvent: null,
     pins: [],

@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import type { ClientFilter, SessionActivity } from '@understudy/core/activity';
+import type { ClientFilter, SessionActivity, StopRequest } from '@understudy/core/activity';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
@@ -210,6 +210,51 @@ test('G14: a statement that succeeds in spite of its cancel does not count as ca
   };
   expect(await cancel('do $$begin perform pg_sleep(600); exception when query_canceled then end$$')).toEqual([0, 'DO']);
   expect(await cancel('select pg_sleep(600), txid_current()')).toEqual([1, '57014']);
+});
+
+test.each([
+  ['a router', open],
+  ['a member', openDirect],
+])('a client of %s is stopped only in the transaction that was listed', async (_, connect) => {
+  const client = await connect('mover');
+  const list = async (): Promise<StopRequest> => {
+    const { id, state, stateTag, transactionTag } = await find({ application: 'mover' });
+    return { action: 'terminate', ids: [id], listedAs: { state, stateTag, transactionTag } };
+  };
+  const insert = 'insert into t values (2)';
+  for (const steps of [['begin'], ['commit', 'begin', insert], [`commit; begin; ${insert}`], ['rollback and chain']]) {
+    const request = await list();
+    for (const step of steps) await client.query(step);
+    await expect(activity.stop(request), steps.join()).rejects.toThrow('has gone on with other work');
+  }
+  const request = await list();
+  await client.query(insert);
+  expect(await activity.stop(request)).toMatchObject({ stopped: 1 });
+});
+
+test('a transaction that begins just before the signal is spared', async () => {
+  const client = await open('racer');
+  await client.query('begin; lock t in row share mode');
+  const { id, ...listedAs } = await find({ application: 'racer' });
+  const service = createService('dba', {}, async () => void (await client.query('commit; begin')));
+  expect(await service.stop({ action: 'terminate', ids: [id], listedAs })).toMatchObject({ stopped: 0 });
+  await client.query('commit');
+});
+
+test.each([
+  ['a router', open],
+  ['a member', openDirect],
+])('a client of %s keeps a later statement than the listed one', async (_, connect) => {
+  const client = await connect('sleeper');
+  await client.query('begin');
+  const { id, ...listedAs } = await find({ application: 'sleeper' });
+  const outcome = client.query('select txid_current(); commit; begin; select pg_sleep(600)').catch(toCode);
+  await find({ application: 'sleeper' }, ({ waitEvent }) => waitEvent === 'Timeout:PgSleep');
+  for (const action of ['cancel', 'terminate'] as const)
+    await expect(activity.stop({ action, ids: [id], listedAs })).rejects.toThrow('has gone on with other work');
+  const now = await find({ application: 'sleeper' });
+  expect(await activity.stop({ action: 'cancel', ids: [id], listedAs: now })).toMatchObject({ stopped: 1 });
+  expect(await outcome).toBe('57014');
 });
 
 test('one bad ID stops nothing', async () => {

@@ -4,6 +4,7 @@ import type { RouterClient } from '@understudy/core/activity';
 import type { StatementCacheEntry } from '@understudy/sql';
 import type { AllComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 
@@ -24,7 +25,7 @@ export interface SessionHistory {
 
 export type SessionDescription = Pick<
   RouterClient,
-  'state' | 'stateAgeMs' | 'stateTag' | 'transactionAgeMs' | 'waitEvent' | 'statement'
+  'state' | 'stateAgeMs' | 'stateTag' | 'transactionAgeMs' | 'transactionTag' | 'waitEvent' | 'statement'
 >;
 
 /** The work of an active session. */
@@ -46,11 +47,15 @@ export function describeSession(
   const sinceMs = work?.request?.arrivedAtMs ?? history.activeAtMs;
   const stateAgeMs = Math.round(nowMs - sinceMs);
   const texts = work?.request?.texts ?? history.texts;
+  const stateTag = `${work ? 'a' : 'i'}${sinceMs.toFixed(3)}`;
+  // The router learns only from the response that a request has ended the transaction and begun another.
+  const mayHaveEnded = work?.isRunning && work.request !== undefined && describeRequest(work.request).endsTransaction;
   return {
     state: work ? 'active' : IDLE_STATES[state.status],
     stateAgeMs,
-    stateTag: `${work ? 'a' : 'i'}${sinceMs.toFixed(3)}`,
+    stateTag,
     transactionAgeMs: state.status === 'I' ? work && stateAgeMs : Math.round(nowMs - history.transactionAtMs),
+    transactionTag: state.status === 'I' || mayHaveEnded ? stateTag : `t${history.transactionAtMs.toFixed(3)}`,
     waitEvent: work && (backends.isQueued ? 'Router:ServerConnection' : findWait(work)),
     statement: texts.slice(-MAX_SHOWN_TEXTS).map(formatText).join('; '),
   };

@@ -15,6 +15,7 @@ const names = {
   role: name,
   database: name,
 };
+const tag = z.string().max(100);
 const flag = z.literal(true).optional();
 const queryFlag = z
   .literal('true')
@@ -50,13 +51,15 @@ export const stopActivitySchema: z.ZodType<StopRequest & { readonly timeoutMs?: 
   .strictObject({
     action: z.enum(['cancel', 'terminate']),
     ...filterShape,
+    listedAs: z.strictObject({ state: tag, stateTag: tag, transactionTag: tag }).optional(),
     dryRun: z.boolean().optional(),
     timeoutMs: timeoutMsSchema,
   })
   .refine(
     request => Object.keys(filterShape).some(key => key in request),
     'choose the clients by ID, application, address, role, database or state',
-  );
+  )
+  .refine(({ listedAs, ids }) => listedAs === undefined || ids?.length === 1, 'listedAs needs exactly one ID');
 
 export const reconnectSchema: z.ZodType<{
   readonly database?: string | undefined;

@@ -201,6 +201,7 @@ const clientSchema = objectOf<ReportedClient>({
   state: text,
   stateAgeMs: count,
   stateTag: text,
+  transactionTag: text,
   transactionAgeMs: count.nullable(),
   waitEvent: text.nullable(),
   pins: z.array(text),
