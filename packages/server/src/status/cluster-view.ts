@@ -1,7 +1,13 @@
 // Collects the members' reports in a supervisor or member service, and derives the topology and the inputs of the
 // status document from them.
 
-import { type MemberId, type MemberReport, type Settings, toFailoverConfig } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  type MemberId,
+  type MemberReport,
+  type Settings,
+  toFailoverConfig,
+} from '@understudy/core/cluster';
 import {
   buildTopology,
   decideUnusedReplicasWarning,
@@ -29,10 +35,14 @@ export class ClusterView {
   >();
   /** The start times of each member's latest postmaster and of the one before it. */
   readonly #startTimesMs = new Map<MemberId, readonly [latest: number, previous: number | undefined]>();
+  readonly #addedAtMs = new Map<MemberId, number>();
+  #lastState: ClusterState;
+  #primaryChangedAtMs: number | undefined;
   #unusedReplicasWarning: UnusedReplicasWarning | null = null;
 
   constructor(store: StoreWithCurrentState, settings: Settings) {
     this.#store = store;
+    this.#lastState = store.current.state;
     this.#unreachableAfterMs = unreachableAfterMs(settings);
     this.#replicaTimeoutMs = toFailoverConfig(settings.failover).replicaTimeoutMs;
   }
@@ -55,6 +65,7 @@ export class ClusterView {
   removeMember(id: MemberId): void {
     this.#latestReports.delete(id);
     this.#startTimesMs.delete(id);
+    this.#addedAtMs.delete(id);
   }
 
   reports(): ReadonlyMap<MemberId, MemberReport> {
@@ -100,6 +111,9 @@ export class ClusterView {
   ): StatusInputs {
     const nowMs = monotonicMs();
     const { state } = this.#store.current;
+    for (const id of Object.keys(state.members)) if (!(id in this.#lastState.members)) this.#addedAtMs.set(id, nowMs);
+    if (this.#lastState.rule && state.rule?.term !== this.#lastState.rule.term) this.#primaryChangedAtMs = nowMs;
+    this.#lastState = state;
     const hasReplicas = Object.values(state.members).filter(({ applyDelayMs }) => applyDelayMs === 0).length > 1;
     this.#unusedReplicasWarning = hasReplicas
       ? decideUnusedReplicasWarning(this.#unusedReplicasWarning, local.router.traffic?.readRoutes.recent ?? {}, nowMs)
@@ -113,6 +127,8 @@ export class ClusterView {
       reports: this.#reportsWithAge(nowMs),
       lagTracker: this.#lagTracker,
       nowMs,
+      addedAtMs: this.#addedAtMs,
+      primaryChangedAtMs: this.#primaryChangedAtMs,
       unreachableAfterMs: this.#unreachableAfterMs,
       replicaTimeoutMs: this.#replicaTimeoutMs,
       // This process may have recorded the first primary before it created this view.

@@ -69,6 +69,10 @@ export interface StatusInputs {
   readonly endpoints: StatusDocument['endpoints'];
   readonly lagTracker: LagTracker;
   readonly nowMs: number;
+  /** When this process first saw each member that was added while it ran, on the clock of `nowMs`. */
+  readonly addedAtMs?: ReadonlyMap<MemberId, number>;
+  /** When this process last saw a new term, on the clock of `nowMs`. */
+  readonly primaryChangedAtMs?: number | undefined;
   /** A member without a report for this long is shown as unreachable. */
   readonly unreachableAfterMs: number;
   /** How long the primary waits for a missing synchronous standby before it commits without it. */

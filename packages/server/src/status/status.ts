@@ -167,14 +167,17 @@ function buildRouterStatus({
   };
 }
 
+/** The statements that were held in a failover run at once afterwards, and the measures of load remember them. */
+const BACKLOG_AFTER_FAILOVER_MS = 20_000;
+
 function buildLimit(
-  { router, reports }: StatusInputs,
+  { router, reports, nowMs, primaryChangedAtMs = -Infinity }: StatusInputs,
   members: readonly MemberStatus[],
 ): Pick<StatusDocument, 'limit'> {
   const servers = members.flatMap(({ id, role }) =>
     role === 'none' ? [] : { id, role, waitingProcesses: reports.get(id)?.report.waitingProcesses ?? 0 },
   );
-  if (router.traffic?.load === undefined) return {};
+  if (router.traffic?.load === undefined || nowMs - primaryChangedAtMs < BACKLOG_AFTER_FAILOVER_MS) return {};
   const { load, sessions, pools } = router.traffic;
   const toPrimary = pools.reduce((sum, { role, connections }) => sum + (role === 'primary' ? connections : 0), 0);
   const limit = findCapacityLimit(load, servers, sessions.pinned / Math.max(1, toPrimary));
@@ -302,6 +305,9 @@ function isSilentSinceReplaced({ state: { rule } }: StatusInputs, report: Member
   return hasMissedTerm && report.server.kind === 'primary' && report.id !== rule.primary;
 }
 
+/** A new member's agent has this long to start and to send its first report. */
+const FIRST_REPORT_TIMEOUT_MS = 30_000;
+
 function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
   const latest = inputs.reports.get(spec.id);
   const server = latest?.report.server;
@@ -312,6 +318,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     latest.hasAgentExited ||
     isSilentSinceReplaced(inputs, latest.report) ||
     isReportOutdated(inputs, latest);
+  const isJoining = !latest && inputs.nowMs - (inputs.addedAtMs?.get(spec.id) ?? -Infinity) < FIRST_REPORT_TIMEOUT_MS;
   const lag = isUnreachable ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
   const stages =
@@ -321,7 +328,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
   return {
     id: spec.id,
     role: isUnreachable ? 'none' : spec.id === primaryId ? 'primary' : server?.kind === 'replica' ? 'replica' : 'none',
-    state: isUnknown ? 'unknown' : isUnreachable ? 'unreachable' : memberState(latest.report),
+    state: isUnknown ? 'unknown' : isJoining ? 'starting' : isUnreachable ? 'unreachable' : memberState(latest.report),
     host: spec.host,
     port: spec.port,
     ...(spec.zone === null ? {} : { zone: spec.zone }),
@@ -350,7 +357,9 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
       : isUnreachable
         ? isUnknown
           ? 'unknown without etcd'
-          : 'not responding'
+          : isJoining
+            ? 'joining'
+            : 'not responding'
         : describeMemberActivity(latest.report, spec, inputs.state.rule?.primary),
     ...(isUnreachable || latest.report.failure === undefined ? {} : { failure: latest.report.failure }),
     agentPid: inputs.agentPids.get(spec.id) ?? null,

@@ -608,3 +608,37 @@ test.each(['read-only-sync', 'read-only-synchronous', 'read-only-quorum'] as con
     ]);
   },
 );
+
+describe('a passing state', () => {
+  test('a member that was just added is joining, until its first report is overdue', () => {
+    const inputs = inputsOf();
+    const reports = new Map([...inputs.reports].filter(([id]) => id !== 'n3'));
+    const describeAfter = (ageMs: number): string =>
+      buildStatusDocument({ ...inputs, reports, addedAtMs: new Map([['n3', inputs.nowMs - ageMs]]) }).summary;
+    expect(describeAfter(3000)).toContain('n3 is joining');
+    expect(describeAfter(60_000)).toContain('n3 is not responding');
+  });
+
+  test('the queue that drains after a failover is no reason for a faster machine', () => {
+    const load = {
+      workers: 1,
+      saturatedWorkers: 0,
+      running: { n1: 9 },
+      waiting: {},
+      onPrimary: { reads: 0, writes: 9 },
+    };
+    const traffic = { load, sessions: { pinned: 0 }, pools: [], readRoutes: { total: {}, recent: {} } };
+    const router = { ...statusOf().router, traffic } as unknown as NonNullable<Scenario['router']>;
+    const inputs = inputsOf({ router, reports: { n1: { waitingProcesses: 3 } } });
+    const limitAfter = (ageMs: number): unknown =>
+      buildStatusDocument({ ...inputs, primaryChangedAtMs: inputs.nowMs - ageMs }).limit?.resource;
+    expect([limitAfter(3000), limitAfter(60_000)]).toEqual([undefined, 'primary-writes']);
+  });
+});
+
+test('G14: a database that the maintenance cannot open is not said to be unaffected', () => {
+  const words = 'database app: could not open file "base/16384/PG_VERSION": Permission denied';
+  const [alarm] = statusOf({ reports: { n1: { findings: [{ code: 'maintenance-failing', words }] } } }).alarms;
+  expect(alarm?.message).toContain('writes and reads in it fail on n1');
+  expect(alarm?.message).not.toContain('not affected');
+});

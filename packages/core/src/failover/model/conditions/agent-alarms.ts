@@ -361,7 +361,7 @@ const SERVER_PROBLEM_ALARMS = {
   'maintenance-failing': {
     problem: 'A step of the background maintenance on {member} keeps failing.',
     effect:
-      `${NOT_AFFECTED} The other steps go on. Until this one works, WAL or dead rows may pile up, or a problem may go unreported.` as string,
+      'If the cause is that a database cannot be opened, writes and reads in it fail on {member} too. The other steps go on. Until this one works, WAL or dead rows may pile up, or a problem may go unreported.',
     remedy: 'Remove the cause; the step is retried automatically.',
     cleared: 'No step of the maintenance on {member} is failing any more.',
     isFoundLate: true,
