@@ -112,7 +112,9 @@ export class Lab {
 
   killPrimary(): void {
     this.#runOperation('The primary is killed…', async () => {
+      const wasLate = this.#isLate;
       await this.#cluster.killPrimary();
+      if (wasLate) this.#addNote('Replicas are in time again, because a failover ends the delay');
       return await describeLastFailover(this.#cluster);
     });
   }
