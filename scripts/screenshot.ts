@@ -49,7 +49,13 @@ async function captureDocsImages(directory: string): Promise<void> {
   }
   const [wide, narrow] = pages as [Page, Page];
   const take = async (name: string): Promise<void> => {
-    await wide.screenshot({ path: join(directory, `dashboard-${name}.png`) });
+    // The picture of the failover reaches below the charts, which the first screen would cut off.
+    const { y, height } = (await wide.locator('main').boundingBox())!;
+    const clip = { x: 0, y: 0, width: SCREEN_SIZES[0].width, height: y + height + 8 };
+    await wide.screenshot({
+      path: join(directory, `dashboard-${name}.png`),
+      ...(name === 'failover' && { fullPage: true, clip }),
+    });
     await narrow.screenshot({ path: join(directory, `dashboard-${name}-narrow.png`) });
   };
   await withTraffic(async () => {

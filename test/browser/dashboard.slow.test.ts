@@ -57,6 +57,25 @@ describe.runIf(has('chromium'))('the dashboard', () => {
     await page.close();
   });
 
+  it('does not end a later transaction than the one in its list', async () => {
+    const { page } = await dashboard.open();
+    const client = dashboard.cluster.client();
+    await client.connect();
+    await client.query('begin; select txid_current() as listed_work');
+    const panel = page.locator('.activity');
+    await panel.getByRole('button', { name: 'Show' }).click();
+    await panel.getByRole('row', { name: 'listed_work' }).getByRole('button').click();
+    await page.getByRole('dialog').getByText('listed_work').waitFor();
+    await screenshot(page, 'stop-dialog');
+    for (const text of ['commit', 'begin', 'select txid_current() as later_work']) await client.query(text);
+    await page.getByRole('button', { name: 'Terminate session' }).click();
+    await panel.getByText('has gone on with other work').waitFor();
+    await panel.getByRole('row', { name: 'later_work' }).waitFor();
+    expect((await client.query('commit')).command).toBe('COMMIT');
+    await client.end();
+    await page.close();
+  });
+
   it('does not deny changes of the primary while their history is loading', async () => {
     const { page } = await dashboard.open();
     await page.route(/\/history/, () => undefined);

@@ -1,5 +1,6 @@
 // A simulated cluster for developing the dashboard.
 
+import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ClusterEvent,
   type ClusterState,
@@ -25,7 +26,7 @@ import type {
   OperationResult,
   TourController,
 } from '../../server/src/api/facade.ts';
-import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
+import type { MemberStatus, StatusDocument, TourStatus } from '../../server/src/api/types.ts';
 
 /** The state of a member in a scenario. */
 export interface FakeMember {
@@ -83,6 +84,8 @@ export class FakeCluster implements ClusterFacade {
   held = 0;
   lsn = 0x3_0040_0060n;
   alarms: { member: MemberId; code: string; message: string }[] = [];
+  archive: ArchiveStatus | undefined;
+  endpoint = '127.0.0.1:5432';
   readonly history: TermRecord[] = [];
   readonly #now: () => number;
   readonly #events: ClusterEvent[] = [];
@@ -96,6 +99,22 @@ export class FakeCluster implements ClusterFacade {
     this.makePrimary('n1', 2);
     this.recordTerm(1, 'n1', 'bootstrap', 'The cluster was created.', 7_400_000);
     this.recordTerm(2, 'n2', 'switchover', 'An operator asked for n2.', 4_100_000);
+  }
+
+  addArchive(): void {
+    const nowMs = this.#now();
+    this.archive = {
+      to: 's3://backups/main',
+      state: 'archiving',
+      why: null,
+      oldestAtMs: nowMs - 6.5 * 86_400_000,
+      newestAtMs: nowMs - 2000,
+      newestLsn: formatLsn(this.lsn),
+      behindBytes: 0,
+      backups: 7,
+      lastBackupAtMs: nowMs - 40_000_000,
+      provenAtMs: nowMs - 39_000_000,
+    };
   }
 
   /** Makes a member the primary of the current term, and the other running members its replicas. */
@@ -171,7 +190,8 @@ export class FakeCluster implements ClusterFacade {
     const cohort = [...this.members].filter(([, member]) => member.inCohort).map(([id]) => id);
     const acks = cohort.length > 0 ? 1 : 0;
     const isHealthy = [...this.members.values()].every(member => member.state === 'running' && member.role !== 'none');
-    const verdict = this.primary === null ? 'no-primary' : isHealthy && acks > 0 ? 'healthy' : 'degraded';
+    const verdict =
+      this.primary === null ? 'no-primary' : isHealthy && acks > 0 && this.alarms.length === 0 ? 'healthy' : 'degraded';
     return {
       schema: 1,
       cluster: 'main',
@@ -179,9 +199,10 @@ export class FakeCluster implements ClusterFacade {
       summary: this.#summary(verdict, acks),
       term: this.term,
       primary: this.primary,
+      ...this.#describeLastChange(),
       paused: this.paused,
       durability: { mode: 'quorum', acks, cohort, protected: acks > 0 },
-      endpoints: { router: 'postgresql://app@127.0.0.1:5432/postgres', http: 'http://127.0.0.1:8008' },
+      endpoints: { router: `postgresql://app@${this.endpoint}/postgres`, http: 'http://127.0.0.1:8008' },
       members: [...this.members].map(([id, member], i) => this.#memberStatus(id, member, i)),
       router: {
         clients: this.clients,
@@ -190,6 +211,15 @@ export class FakeCluster implements ClusterFacade {
         held: this.held,
         pid: 4100,
       },
+      reads: {
+        periodMs: 60_000,
+        onReplicas: 88_000,
+        onPrimary: 0,
+        inWriteTransactions: 360,
+        replicaShare: 1,
+        reasons: [],
+      },
+      ...(this.archive && { archive: this.archive }),
       alarms: this.alarms,
       ready: true,
       supervisorPid: 4000,
@@ -248,7 +278,7 @@ export class FakeCluster implements ClusterFacade {
 
   readonly resourceUsage: ClusterFacade['resourceUsage'] = async () => ({
     members: new Map(),
-    disk: null,
+    disk: { sizeBytes: 500e9, freeBytes: 312e9 },
     certificates: [],
     etcd: [],
   });
@@ -272,6 +302,15 @@ export class FakeCluster implements ClusterFacade {
       ...times,
       lostBytes: 0,
     });
+  }
+
+  #describeLastChange(): Pick<StatusDocument, 'primarySince'> {
+    const [last, previous] = this.history.toReversed();
+    if (this.primary === null || !last || !previous) return {};
+    const [atMs, from, to] = [last.raisedAtMs, previous.primary, this.primary];
+    return {
+      primarySince: { kind: 'failover', atMs, from, to, cause: last.reason, isLossless: true, restartedAtMs: null },
+    };
   }
 
   #memberStatus(id: MemberId, member: FakeMember, index: number): MemberStatus {
@@ -328,13 +367,30 @@ export function healthyReplica(): FakeMember {
 }
 
 function fakeTour(): TourController {
-  const refuse = (): never => {
-    throw new UnderstudyError('intent-refused', { why: 'This cluster is simulated.' });
+  let state: TourStatus['state'] = 'off';
+  const status = (): TourStatus => ({
+    state,
+    workload: null,
+    chapters: [
+      {
+        id: 'reads-and-writes',
+        title: 'Reads and writes',
+        idea: 'Every write goes to the primary, and the replicas share the reads.',
+        doing: 'Nothing is measured, because this cluster is simulated.',
+        state: state === 'on' ? 'done' : 'ready',
+        findings: [],
+        conclusion: null,
+        failure: null,
+        question: 'Which server runs an INSERT?',
+        choices: ['The primary', 'A replica'],
+        right: 0,
+        answer: 'Only the primary accepts writes.',
+      },
+    ],
+  });
+  const enter = (next: TourStatus['state']) => async (): Promise<TourStatus> => {
+    state = next;
+    return status();
   };
-  return {
-    status: () => ({ state: 'off', workload: null, chapters: [] }),
-    start: refuse,
-    play: refuse,
-    stop: refuse,
-  };
+  return { status, start: enter('on'), play: async () => (await enter('on')()).chapters[0]!, stop: enter('off') };
 }

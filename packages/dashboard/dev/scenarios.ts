@@ -1,6 +1,7 @@
 // The scenarios of the dashboard's development server.
 
 import type { MemberId } from '@understudy/core/cluster';
+import { findAlarm, formatAlarm } from '@understudy/core/failover';
 import type { OperationRequest, OperationResult } from '../../server/src/api/facade.ts';
 import { type FakeCluster, healthyReplica, refuse } from './fake-cluster.ts';
 
@@ -15,6 +16,8 @@ export const SCENARIOS = {
   alone,
   five,
   topologies,
+  machines,
+  alarms,
   story,
 } as const;
 export type ScenarioName = keyof typeof SCENARIOS;
@@ -137,6 +140,30 @@ function topologies(cluster: FakeCluster): void {
     lagMs: 3_590_000,
     applyDelayMs: 3_600_000,
   });
+}
+
+/** On several machines, the members have the names of their hosts. */
+function machines(cluster: FakeCluster): void {
+  const ids = ['orders-db-east-1', 'orders-db-east-2', 'orders-db-west-1'] as const;
+  cluster.members.clear();
+  cluster.history.length = 0;
+  for (const id of ids) cluster.members.set(id, healthyReplica());
+  cluster.endpoint = 'orders-db.internal.example.com:5432';
+  cluster.recordTerm(2, ids[1], 'bootstrap', 'The cluster was created.', 200_000_000);
+  emitFailover(cluster, ids[1], ids[0], 90_000_000, 2);
+  Object.assign(cluster.members.get(ids[1])!, { role: 'none', state: 'unreachable', detail: 'not responding' });
+}
+
+/** The texts of real alarms are several sentences long. */
+function alarms(cluster: FakeCluster): void {
+  healthy(cluster);
+  const why = "ENOTDIR: not a directory, open '/mnt/backups/main/wal/000000020000000300000004.partial'";
+  if (cluster.archive) cluster.archive = { ...cluster.archive, state: 'failing', why, alarm: 'archive-failing' };
+  cluster.alarms = ['archive-failing', 'maintenance-failing'].map(code => ({
+    member: 'n1',
+    code,
+    message: formatAlarm(findAlarm(code), { member: 'n1', why }),
+  }));
 }
 
 /**

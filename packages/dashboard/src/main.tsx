@@ -2,10 +2,11 @@
 
 import { effect } from '@preact/signals';
 import { render } from 'preact';
-import { setDefaultToken } from './api/client.ts';
-import { loadToken, takeTokenFromUrl } from './api/token.ts';
+import { findTokenRefusal, setDefaultToken } from './api/client.ts';
+import { loadToken, storeToken, takeTokenFromUrl } from './api/token.ts';
 import { startLiveUpdates } from './state/feed.ts';
-import { apiToken, clusterStatus } from './state/store.ts';
+import { apiToken, askForToken, clusterStatus, connectionState } from './state/store.ts';
+import { keepTourAcrossReloads } from './state/tour.ts';
 import './style/tokens.css';
 import './style/page.css';
 import './style/topology.css';
@@ -14,22 +15,39 @@ import './style/dialogs.css';
 import './style/tour.css';
 import { App, ClientsPage } from './view/app.tsx';
 
-const HEALTH_SYMBOLS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
+const HEALTH_SYMBOLS = { healthy: '●', degraded: '▲', 'no-primary': '✖', 'no contact': '✖' } as const;
 
-apiToken.value = takeTokenFromUrl() ?? loadToken();
-effect(() => setDefaultToken(apiToken.value));
-window.addEventListener('hashchange', () => {
-  apiToken.value = takeTokenFromUrl() ?? apiToken.value;
+function onTokenRefused(): void {
+  apiToken.value = null;
+  askForToken('The token was refused.');
+}
+
+/** A token from a link or from before a reload may be outdated. Its check ends in `onTokenRefused` if so. */
+function adoptToken(token: string | null): void {
+  if (token === null) return;
+  apiToken.value = token;
+  void findTokenRefusal(token);
+}
+
+const initialToken = takeTokenFromUrl() ?? loadToken();
+apiToken.subscribe(token => {
+  storeToken(token);
+  setDefaultToken(token, onTokenRefused);
 });
+adoptToken(initialToken);
+window.addEventListener('hashchange', () => adoptToken(takeTokenFromUrl()));
 
 /** Shows the cluster's health in the tab's title, which is visible even when the page is not. */
 effect(() => {
   const cluster = clusterStatus.value;
-  document.title = cluster
-    ? `${HEALTH_SYMBOLS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy`
-    : 'Understudy';
+  const health = connectionState.value.kind === 'lost' ? 'no contact' : cluster?.verdict;
+  document.title =
+    cluster && health ? `${HEALTH_SYMBOLS[health]} ${cluster.cluster}: ${health} · Understudy` : 'Understudy';
 });
 
 const hasCluster = !location.pathname.endsWith('/clients');
-if (hasCluster) startLiveUpdates();
+if (hasCluster) {
+  startLiveUpdates();
+  keepTourAcrossReloads();
+}
 render(hasCluster ? <App /> : <ClientsPage />, document.querySelector('#app')!);

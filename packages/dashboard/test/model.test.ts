@@ -4,7 +4,14 @@ import type { MemberStatus } from '../../server/src/api/types.ts';
 import { toApiRequest, toDryRunPath } from '../src/api/operation.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
 import { appendEvents, type EventGroup, MAX_EVENTS, matchesEventFilter } from '../src/model/events.ts';
-import { formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
+import {
+  formatDuration,
+  formatEntryTime,
+  formatList,
+  formatPercent,
+  formatRate,
+  formatZonedTime,
+} from '../src/model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { summarizeLogicalSlots } from '../src/model/logical-slots.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
@@ -55,6 +62,12 @@ describe('formats', () => {
   });
 });
 
+it('shows a fraction of a millisecond, and the date of an entry from another day', () => {
+  expect(formatDuration(0.034)).toBe('0.034 ms');
+  expect(formatEntryTime(0, 0)).toMatch(/^[\d:.]+$/);
+  expect(formatEntryTime(0, 86_400_000)).toMatch(/^19\d\d-\d\d-\d\d [\d:.]+$/);
+});
+
 describe('the archive', () => {
   const archive: ArchiveStatus = {
     to: '/backups',
@@ -78,6 +91,17 @@ describe('the archive', () => {
       /; test restore passed 1 min 0 s ago$/,
     );
     expect(summarizeArchive({ ...archive, oldestAtMs: null }, 0).recoveryWindow).toBe('not yet');
+  });
+
+  it('names the first and the last restorable second, with date and zone', () => {
+    const { note } = summarizeArchive({ ...archive, oldestAtMs: 1 }, 0);
+    expect(note).toContain(`from ${formatZonedTime(1000)} to ${formatZonedTime(7_200_000)}`);
+    expect(Date.parse(formatZonedTime(7_200_000))).toBe(7_200_000);
+  });
+
+  it('does not deny the backups of an archive that has not been read since a start', () => {
+    for (const change of [{ newestAtMs: null }, { backups: 0, oldestAtMs: null }])
+      expect(summarizeArchive({ ...archive, ...change }, 0).recoveryWindow).toBe('not known yet');
   });
 
   it('produces a notice when it fails', () => {

@@ -27,16 +27,7 @@ describe('rates', () => {
       reads: { n2: 100, n3: 20 },
       readsTotal: 120,
       sharedReads: 0,
-      replicaReadFraction: 1,
     });
-  });
-
-  it('include the share of replica reads while the primary stays the same', () => {
-    const before = routed({ n1: 0, n2: 0 }, 0);
-    const after = routed({ n1: 2, n2: 198 }, 0);
-    expect(taken([0, before], [2000, after]).at(-1)?.rates?.replicaReadFraction).toBeCloseTo(0.99);
-    expect(taken([0, before], [2000, { ...after, primary: 'n2' }]).at(-1)?.rates?.replicaReadFraction).toBeNull();
-    expect(taken([0, before], [2000, before]).at(-1)?.rates?.replicaReadFraction).toBeNull();
   });
 
   it('are unknown after one poll, or after polls too close together', () => {

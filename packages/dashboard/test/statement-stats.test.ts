@@ -1,6 +1,11 @@
 import { expect, test } from 'vitest';
 import type { RoutedStatement } from '../../server/src/api/types.ts';
-import { aggregateStatements, type StatementStats, sortStatementStats } from '../src/model/statement-stats.ts';
+import {
+  aggregateStatements,
+  filterStatementStats,
+  type StatementStats,
+  sortStatementStats,
+} from '../src/model/statement-stats.ts';
 
 const routed = (text: string, member: string, runMs: number): RoutedStatement => ({
   text,
@@ -53,4 +58,11 @@ test('statistics are sorted by mean duration or by count', () => {
   const shapes = [shape('often', 100, 100), shape('slow', 2, 80)];
   expect(sortStatementStats(shapes, 'slowest')[0]?.text).toBe('slow');
   expect(sortStatementStats(shapes, 'busiest')[0]?.text).toBe('often');
+});
+
+test('finds a statement by the reason for its server, as the list of single statements does', () => {
+  const reasons = { n2: 'a fresh replica' };
+  const stats = [{ text: 'select 1', kind: 'read', count: 1, sumMs: 1, maxMs: 1, members: ['n2'], reasons }] as const;
+  expect(filterStatementStats(stats, { kind: 'all', text: 'n2 fresh' })).toEqual(stats);
+  expect(filterStatementStats(stats, { kind: 'all', text: 'n3' })).toEqual([]);
 });

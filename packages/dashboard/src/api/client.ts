@@ -51,10 +51,28 @@ const MAX_MESSAGE_CHARACTERS = 1_000_000;
 const INITIAL_EVENT_COUNT = 1000;
 
 let defaultHeaders: Readonly<Record<string, string>> = {};
+let onDefaultTokenRefused: (() => void) | undefined;
 
-/** Sets the token for all requests. The API may need it for reading, and for example statements. */
-export function setDefaultToken(token: string | null): void {
+/**
+ * Sets the token for all requests. The API may need it for reading, and for example statements. `onRefused` is called
+ * when any request shows that the token is wrong.
+ */
+export function setDefaultToken(token: string | null, onRefused: () => void): void {
   defaultHeaders = token === null ? {} : { authorization: `Bearer ${token}` };
+  onDefaultTokenRefused = onRefused;
+}
+
+/**
+ * Returns the API's reason to refuse the token, or null. A cluster and a proxy both have the list of clients, and it
+ * always needs the token. A list that fails for another reason must not lock the operator out.
+ */
+export async function findTokenRefusal(token: string): Promise<string | null> {
+  // A header cannot carry other characters, so the request would fail before the API sees it.
+  if (/[^ -~]/.test(token)) return 'The token is wrong.';
+  return await getJson('activity?limit=0', { authorization: `Bearer ${token}` }).then(
+    () => null,
+    ({ status, message }: ApiError) => (status === 401 || status === 403 ? message : null),
+  );
 }
 
 export async function fetchStatus(): Promise<StatusDocument> {
@@ -103,32 +121,33 @@ export async function performOperation(operation: DashboardOperation, token: str
 
 /**
  * Streams the events after `afterId`. If `afterId` is null, starts with the most recent events. Throws when the
- * connection ends.
+ * signal aborts or the connection ends.
  */
 export async function streamEvents(
   afterId: number | null,
+  signal: AbortSignal,
   onEvents: (events: readonly ClusterEvent[]) => void,
 ): Promise<never> {
-  const abortController = new AbortController();
   const headers: Record<string, string> = { accept: 'text/event-stream' };
   if (afterId !== null) headers['last-event-id'] = String(afterId);
-  return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, abortController, messages => {
+  return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, signal, messages => {
     const events = messages.filter(message => message.id !== undefined);
     if (events.length > 0) onEvents(events.map(message => JSON.parse(message.data) as ClusterEvent));
   });
 }
 
-/** Streams samples of routed statements. Throws when the signal aborts or the connection ends. */
+/**
+ * Streams samples of routed statements. `onSamples` is first called, with none, when the stream has opened. Throws when
+ * the signal aborts or the connection ends.
+ */
 export async function streamStatementSamples(
   token: string,
   signal: AbortSignal,
-  onSample: (sample: StatementSample) => void,
+  onSamples: (samples: readonly StatementSample[]) => void,
 ): Promise<never> {
-  const abortController = new AbortController();
-  signal.addEventListener('abort', () => abortController.abort(), { once: true });
   const headers = { accept: 'text/event-stream', authorization: `Bearer ${token}` };
-  return await readStream('statements', headers, abortController, messages => {
-    for (const { data } of messages) onSample(JSON.parse(data) as StatementSample);
+  return await readStream('statements', headers, signal, messages => {
+    onSamples(messages.map(({ data }) => JSON.parse(data) as StatementSample));
   });
 }
 
@@ -148,11 +167,13 @@ export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, t
 async function readStream(
   path: string,
   headers: Readonly<Record<string, string>>,
-  abortController: AbortController,
+  signal: AbortSignal,
   onMessages: (messages: readonly EventSourceMessage[]) => void,
 ): Promise<never> {
-  const response = await send(path, { headers, signal: abortController.signal });
+  const abortController = new AbortController();
+  const response = await send(path, { headers, signal: AbortSignal.any([signal, abortController.signal]) });
   if (!response.ok || response.body === null) await parseResponse(response);
+  onMessages([]);
   const messages: EventSourceMessage[] = [];
   const parser = createParser({
     maxBufferSize: MAX_MESSAGE_CHARACTERS,
@@ -175,7 +196,11 @@ async function getJson(path: string, headers: Readonly<Record<string, string>> =
 
 async function send(path: string, init: RequestInit): Promise<Response> {
   try {
-    return await fetch(path, { ...init, headers: { ...defaultHeaders, ...init.headers } });
+    const headers = new Headers({ ...defaultHeaders, ...init.headers });
+    const response = await fetch(path, { ...init, headers });
+    if (response.status === 401 && headers.get('authorization') === defaultHeaders['authorization'])
+      onDefaultTokenRefused?.();
+    return response;
   } catch (error) {
     const reason =
       error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';

@@ -16,13 +16,12 @@ export function storeToken(token: string | null): void {
 }
 
 /**
- * Moves the token from the URL fragment (`#token=…`) into storage, so that the token does not appear in the address
+ * Removes the token from the URL fragment (`#token=…`), so that the token does not appear in the address
  * bar, the browser history or a copied link. Returns the token, or null if the URL has none.
  */
 export function takeTokenFromUrl(): string | null {
   const token = new URLSearchParams(location.hash.slice(1)).get('token');
   if (token === null || token === '') return null;
   history.replaceState(null, '', location.pathname + location.search);
-  storeToken(token);
   return token;
 }

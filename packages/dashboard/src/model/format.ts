@@ -2,8 +2,9 @@
 
 export { classifyTrigger, formatBytes, pluralize } from '@understudy/core/cluster';
 
-/** Formats a duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
+/** Formats a duration: `0.25 ms`, `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
 export function formatDuration(ms: number): string {
+  if (ms > 0 && ms < 1) return `${ms.toPrecision(2)} ms`;
   if (ms < 1000) return `${Math.round(ms)} ms`;
   if (ms < 60_000) return `${(ms / 1000).toFixed(ms < 10_000 ? 2 : 1)} s`;
   const seconds = Math.floor(ms / 1000);
@@ -37,6 +38,28 @@ export function formatTimeOfDay(atMs: number, precision: 'seconds' | 'millisecon
   const at = new Date(atMs);
   const time = [at.getHours(), at.getMinutes(), at.getSeconds()].map(part => String(part).padStart(2, '0')).join(':');
   return precision === 'seconds' ? time : `${time}.${String(at.getMilliseconds()).padStart(3, '0')}`;
+}
+
+function formatDate(atMs: number): string {
+  return new Date(atMs - new Date(atMs).getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
+}
+
+/** Returns the user's time zone at that time: `UTC` or `+01:00`. */
+export function formatZone(atMs: number): string {
+  const minutes = -new Date(atMs).getTimezoneOffset();
+  const offset = new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16);
+  return minutes === 0 ? 'UTC' : `${minutes < 0 ? '-' : '+'}${offset}`;
+}
+
+/** Formats a time as the commands print and accept it: `2027-01-09 14:03:07 +01:00`. */
+export function formatZonedTime(atMs: number): string {
+  return `${formatDate(atMs)} ${formatTimeOfDay(atMs)} ${formatZone(atMs)}`;
+}
+
+/** Formats the time of an entry in a list, with its date unless that is today's. */
+export function formatEntryTime(atMs: number, nowMs: number): string {
+  const date = formatDate(atMs);
+  return `${date === formatDate(nowMs) ? '' : `${date} `}${formatTimeOfDay(atMs, 'milliseconds')}`;
 }
 
 /** Joins names as in a sentence: `n2`, `n2 and n3`, `n2, n3 and n4`. */

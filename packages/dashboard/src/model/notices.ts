@@ -1,7 +1,7 @@
 // Derives the notices of the health banner from the cluster's status.
 
 import type { ResourceWarning, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatTimeOfDay, pluralize } from './format.ts';
+import { formatZonedTime, pluralize } from './format.ts';
 import { describeLogicalSlot } from './logical-slots.ts';
 
 export type NoticeSeverity = 'good' | 'note' | 'warning' | 'danger';
@@ -65,7 +65,7 @@ function lostContactNotice(connection: ConnectionState, hasStatus: boolean): Hea
   return {
     severity: 'danger',
     title: 'No contact',
-    text: `Understudy has not answered since ${formatTimeOfDay(connection.sinceMs)} (${connection.reason}).${staleStateNote}`,
+    text: `Understudy has not answered since ${formatZonedTime(connection.sinceMs)} (${connection.reason}).${staleStateNote}`,
   };
 }
 

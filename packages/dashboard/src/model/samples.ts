@@ -16,10 +16,6 @@ export interface StatementRates {
   readonly readsTotal: number;
   /** The reads that got the response of an identical read. No server ran them, so `readsTotal` leaves them out. */
   readonly sharedReads: number;
-  /**
-   * The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval.
-   */
-  readonly replicaReadFraction: number | null;
 }
 
 /** How long samples are kept. */
@@ -95,19 +91,12 @@ function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null
   const reads = Object.fromEntries(
     Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]),
   );
-  const replicaReadFraction = from.primary === to.primary ? computeReplicaReadFraction(reads, to.primary) : null;
   return {
     writes: perSecond(to.writes, from.writes),
     reads,
     readsTotal: sumValues(reads),
     sharedReads: perSecond(to.sharedReads ?? 0, from.sharedReads ?? 0),
-    replicaReadFraction,
   };
-}
-
-function computeReplicaReadFraction(reads: Readonly<Record<string, number>>, primary: string | null): number | null {
-  const total = sumValues(reads);
-  return total === 0 ? null : 1 - (primary === null ? 0 : (reads[primary] ?? 0)) / total;
 }
 
 function sumValues(rates: Readonly<Record<string, number>>): number {

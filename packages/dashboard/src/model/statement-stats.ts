@@ -1,6 +1,7 @@
 // Aggregates sampled statements by their normalized text, similar to pg_stat_statements.
 
 import type { RoutedStatement, StatementSample } from '../../../server/src/api/types.ts';
+import { matchesStatementFilter, type StatementFilter } from './statements.ts';
 
 /** Statistics for all statements with the same text, ignoring literals, since the user started watching. */
 export interface StatementStats {
@@ -54,4 +55,14 @@ export function sortStatementStats(
 ): readonly StatementStats[] {
   const measure = ({ count, sumMs }: StatementStats): number => (order === 'slowest' ? sumMs / count : count);
   return [...stats].sort((a, b) => measure(b) - measure(a));
+}
+
+/** Searches the same fields as `filterStatements`. */
+export function filterStatementStats(
+  stats: readonly StatementStats[],
+  filter: StatementFilter,
+): readonly StatementStats[] {
+  return stats.filter(({ kind, text, reasons }) =>
+    matchesStatementFilter(filter, kind, [text, ...Object.entries(reasons).flat()].join(' ')),
+  );
 }

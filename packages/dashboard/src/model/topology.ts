@@ -34,7 +34,7 @@ export interface DiagramLayout {
 }
 
 const CARD_WIDTH = { min: 168, compact: 252, max: 380 } as const;
-const CARD_HEIGHT = 196;
+export const MIN_CARD_HEIGHT = 196;
 const COLUMN_GAP = 14;
 const ROUTER_SIZE = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 /** Vertical space for the arrows from the router to the cards. */
@@ -54,14 +54,18 @@ export function isCompactCard(card: Rect): boolean {
   return card.width < CARD_WIDTH.compact;
 }
 
-export function computeDiagramLayout(width: number, cardCount: number): DiagramLayout {
+export function computeDiagramLayout(
+  width: number,
+  cardCount: number,
+  cardHeight: number = MIN_CARD_HEIGHT,
+): DiagramLayout {
   const columnWidth = (width - COLUMN_GAP * (cardCount - 1)) / Math.max(1, cardCount);
   return columnWidth >= CARD_WIDTH.min && width >= 560
-    ? columnsLayout(width, cardCount, Math.min(columnWidth, CARD_WIDTH.max))
-    : stackLayout(width, cardCount);
+    ? columnsLayout(width, cardCount, Math.min(columnWidth, CARD_WIDTH.max), cardHeight)
+    : stackLayout(width, cardCount, cardHeight);
 }
 
-function columnsLayout(width: number, cardCount: number, cardWidth: number): DiagramLayout {
+function columnsLayout(width: number, cardCount: number, cardWidth: number, cardHeight: number): DiagramLayout {
   const usedWidth = cardCount * cardWidth + (cardCount - 1) * COLUMN_GAP;
   const routerWidth = Math.min(width, ROUTER_SIZE.maxWidth);
   const top = ROUTER_SIZE.height + ROUTER_ARROWS_HEIGHT;
@@ -69,28 +73,28 @@ function columnsLayout(width: number, cardCount: number, cardWidth: number): Dia
     x: (width - usedWidth) / 2 + i * (cardWidth + COLUMN_GAP),
     y: top,
     width: cardWidth,
-    height: CARD_HEIGHT,
+    height: cardHeight,
   }));
   const router = { x: (width - routerWidth) / 2, y: 0, width: routerWidth, height: ROUTER_SIZE.height };
-  return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_ARROWS_HEIGHT, router, cards };
+  return { kind: 'columns', width, height: top + cardHeight + WAL_ARROWS_HEIGHT, router, cards };
 }
 
-function stackLayout(width: number, cardCount: number): DiagramLayout {
+function stackLayout(width: number, cardCount: number, cardHeight: number): DiagramLayout {
   const usedWidth = Math.min(width, STACK_DIMENSIONS.maxWidth);
   const left = (width - usedWidth) / 2;
   const top = ROUTER_SIZE.stackHeight + STACK_DIMENSIONS.routerGap;
   const [x, cardWidth] = [left + STACK_DIMENSIONS.left, usedWidth - STACK_DIMENSIONS.left - STACK_DIMENSIONS.right];
   const cards = range(cardCount).map(i => ({
     x,
-    y: top + i * (CARD_HEIGHT + STACK_DIMENSIONS.gap),
+    y: top + i * (cardHeight + STACK_DIMENSIONS.gap),
     width: cardWidth,
-    height: CARD_HEIGHT,
+    height: cardHeight,
   }));
   const router = { x: left, y: 0, width: usedWidth, height: ROUTER_SIZE.stackHeight };
   return {
     kind: 'stack',
     width,
-    height: top + cardCount * (CARD_HEIGHT + STACK_DIMENSIONS.gap) - STACK_DIMENSIONS.gap + 4,
+    height: top + cardCount * (cardHeight + STACK_DIMENSIONS.gap) - STACK_DIMENSIONS.gap + 4,
     router,
     cards,
   };

@@ -91,9 +91,7 @@ async function refreshStatus(): Promise<void> {
     markDisconnected(error);
     if (!(error instanceof ApiError && error.code === 'bad-token')) return;
     isWaitingForToken = true;
-    const reason = store.apiToken.value === null ? 'This cluster is only shown with its token.' : error.message;
-    if (store.activeDialog.value.kind !== 'unlock')
-      store.activeDialog.value = { kind: 'unlock', pendingOperation: null, reason };
+    if (store.apiToken.value === null) store.askForToken('This cluster is only shown with its token.');
   }
 }
 
@@ -139,15 +137,23 @@ async function streamEventsWithReconnect(onEvents: (events: readonly ClusterEven
     retries = 0;
     onEvents(incoming);
   };
+  let stream = new AbortController();
+  // The events have the names of tables and roles only with the token, so they are fetched again when it changes.
+  store.apiToken.subscribe(() => {
+    stream.abort();
+    store.clusterEvents.value = [];
+    retries = 0;
+  });
   for (;;) {
+    stream = new AbortController();
     // Errors are ignored here, because the status poller already reports a lost connection. This loop only has to
     // reconnect.
-    await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
+    await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, stream.signal, handleEvents).catch(() => null);
     await sleep(backoffMs(retries++, RECONNECT_MS.min, RECONNECT_MS.max));
   }
 }
 
-function sleep(ms: number): Promise<void> {
+export function sleep(ms: number): Promise<void> {
   return new Promise(resolve => {
     setTimeout(resolve, ms);
   });

@@ -52,6 +52,22 @@ export function requestOperation(operation: DashboardOperation): void {
       : { kind: 'confirm', operation };
 }
 
+/** Opens the dialog that asks for the token. An operation that awaits its confirmation continues afterwards. */
+export function askForToken(reason: string | null = null): void {
+  const dialog = activeDialog.value;
+  if (dialog.kind === 'unlock') return;
+  activeDialog.value = {
+    kind: 'unlock',
+    pendingOperation: dialog.kind === 'confirm' ? dialog.operation : null,
+    reason,
+  };
+}
+
+/** Calls `forget` whenever the page is locked, so that nothing stays that was fetched with the token. */
+export function onLock(forget: () => void): void {
+  apiToken.subscribe(token => token === null && forget());
+}
+
 export function closeDialog(): void {
   activeDialog.value = { kind: 'none' };
 }

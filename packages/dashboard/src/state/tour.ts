@@ -1,6 +1,6 @@
 // The state of the guided tour, and the actions that control it.
 
-import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
+import { computed, effect, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { TourChapter, TourStatus } from '../../../server/src/api/types.ts';
 import { ApiError, fetchTour, sendTourRequest } from '../api/client.ts';
 
@@ -16,8 +16,9 @@ export const isTourBusy: Signal<boolean> = signal(false);
 /** The user's answers, by chapter ID. */
 export const quizAnswers: Signal<Readonly<Record<string, number>>> = signal({});
 
+/** Only the first answer counts, because it reveals the solution. */
 export function answerQuiz(id: string, choice: number): void {
-  quizAnswers.value = { ...quizAnswers.value, [id]: choice };
+  quizAnswers.value = { [id]: choice, ...quizAnswers.value };
 }
 
 export const currentChapter: ReadonlySignal<TourChapter | null> = computed(() => {
@@ -47,6 +48,24 @@ export async function openTour(): Promise<void> {
     const latest = await fetchTour().catch(() => null);
     if (latest && tourStatus.value !== null && openCount.value === generation) tourStatus.value = latest;
   }
+}
+
+const STORAGE_KEY = 'understudy.tour';
+
+/** Restores the tour as this tab last showed it, because its workload goes on during a reload. */
+export function keepTourAcrossReloads(): void {
+  const saved = JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? '{}') as {
+    isOpen?: boolean;
+    chapterId?: string | null;
+    answers?: Record<string, number>;
+  };
+  selectedChapterId.value = saved.chapterId ?? null;
+  quizAnswers.value = saved.answers ?? {};
+  if (saved.isOpen) void openTour();
+  effect(() => {
+    const now = { isOpen: tourStatus.value !== null, chapterId: selectedChapterId.value, answers: quizAnswers.value };
+    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(now satisfies typeof saved));
+  });
 }
 
 export async function playChapter(id: string, token: string): Promise<void> {

@@ -12,45 +12,44 @@ import {
   type SessionActivity,
 } from '@understudy/core/activity';
 import type { JSX } from 'preact';
-import { ApiError, fetchActivity, stopActivity } from '../api/client.ts';
-import { formatDuration } from '../model/format.ts';
-import { activeDialog, apiToken } from '../state/store.ts';
+import { fetchActivity, stopActivity } from '../api/client.ts';
+import { formatDuration, formatTimeOfDay } from '../model/format.ts';
+import { apiToken, askForToken, onLock } from '../state/store.ts';
 import { Modal } from './modal.tsx';
 import { StatementTable } from './statements.tsx';
 
 /** A longer list begins with counts, and is cut off here. */
 const MAX_ROWS = 100;
 
-const activity = signal<ActivityResponse | null>(null);
+const activity = signal<(ActivityResponse & { readonly listedAtMs: number }) | null>(null);
 const shownGroup = signal<ClientGroup | null>(null);
 /** The outcome of the last action, or the text of the last error. */
 const notice = signal('');
 const sessionToStop = signal<SessionActivity | null>(null);
 
-function askForToken(reason: string | null): void {
-  activeDialog.value = { kind: 'unlock', pendingOperation: null, reason };
+onLock(() => {
+  activity.value = shownGroup.value = sessionToStop.value = null;
+  notice.value = '';
+});
+
+/** `outcome` is that of the action before, and is shown together with the new list. */
+async function load(group = shownGroup.value, outcome = ''): Promise<void> {
+  if (apiToken.value === null) return askForToken();
+  const filter = group && { application: group.application, ...(group.address && { address: group.address }) };
+  const result = await fetchActivity({ ...filter, limit: String(MAX_ROWS) }).catch((error: Error) => error);
+  if (apiToken.value === null) return;
+  activity.value = result instanceof Error ? null : { ...result, listedAtMs: Date.now() };
+  shownGroup.value = group;
+  notice.value = `${outcome} ${result instanceof Error ? result.message : describeActivityGaps(result)}`.trim();
 }
 
-async function load(group = shownGroup.value): Promise<void> {
-  if (apiToken.value === null) return askForToken(null);
-  try {
-    const filter = group && { application: group.application, ...(group.address && { address: group.address }) };
-    activity.value = await fetchActivity({ ...filter, limit: String(MAX_ROWS) });
-    shownGroup.value = group;
-    notice.value = describeActivityGaps(activity.value);
-  } catch (error) {
-    activity.value = null;
-    notice.value = (error as Error).message;
-    if (error instanceof ApiError && error.status === 401) askForToken(error.message);
-  }
-}
-
-async function stop(action: ActivityAction, { id, clientAddress }: SessionActivity): Promise<void> {
+async function stop(action: ActivityAction, session: SessionActivity): Promise<void> {
   sessionToStop.value = null;
-  const request = { action, ids: [id], address: clientAddress || undefined };
+  const { id, clientAddress, state, stateTag, transactionTag } = session;
+  const listedAs = { state, stateTag, transactionTag };
+  const request = { action, ids: [id], address: clientAddress || undefined, listedAs };
   const { message } = await stopActivity(request).catch((error: Error) => error);
-  await load();
-  notice.value = `${message} ${notice.value}`;
+  await load(shownGroup.value, message);
 }
 
 export function ActivityPanel(): JSX.Element {
@@ -60,6 +59,7 @@ export function ActivityPanel(): JSX.Element {
         <h2 id="activity-title">Clients</h2>
         <span class="aside" role="status">
           {notice.value || 'of all routers and servers; statements have no literals'}
+          {activity.value && ` (listed at ${formatTimeOfDay(activity.value.listedAtMs)})`}
         </span>
         {shownGroup.value && (
           <button type="button" class="button" onClick={() => void load(null)}>
@@ -171,7 +171,14 @@ function StopDialog({ session }: { readonly session: SessionActivity }): JSX.Ele
   };
   return (
     <Modal title={`Stop client ${session.id}?`} onClose={close}>
-      <p>A cancel fails the running statement. Terminating rolls the transaction back and disconnects the client.</p>
+      <p>
+        {`${session.application || 'A client'} at ${session.clientAddress}, as ${session.role} in ${session.database}, was listed as ${describeState(session)}: `}
+        <code>{session.statement || 'no statement yet'}</code>
+      </p>
+      <p>
+        A cancel fails that statement. Terminating rolls that transaction back and disconnects the client. If the client
+        has gone on with other work, nothing is stopped.
+      </p>
       <div class="dialog-actions">
         <button type="button" class="button" onClick={close}>
           Close

@@ -5,7 +5,6 @@ import { useEffect, useState } from 'preact/hooks';
 import type { OperationPlanResponse, StatusDocument } from '../../../server/src/api/types.ts';
 import { ApiError, fetchOperationPlan, performOperation } from '../api/client.ts';
 import type { DashboardOperation } from '../api/operation.ts';
-import { storeToken } from '../api/token.ts';
 import { formatDuration } from '../model/format.ts';
 import { buildOperationPreview, type OperationPreview } from '../model/preview.ts';
 import { activeDialog, apiToken, closeDialog } from '../state/store.ts';
@@ -33,8 +32,7 @@ export function ConfirmDialog({
   const preview = buildOperationPreview(operation, plan === 'unknown' ? null : plan);
   const start = async (): Promise<void> => {
     setProgress({ kind: 'running' });
-    const next = await runOperation(operation);
-    if (next) setProgress(next);
+    setProgress(await runOperation(operation));
   };
   return (
     <Modal title={preview.title} onClose={closeDialog}>
@@ -94,22 +92,14 @@ function usePlan(operation: DashboardOperation, status: StatusDocument): Operati
   return plan;
 }
 
-/**
- * Runs the operation and returns its outcome. If the API token is rejected, opens the dialog that asks for a new token
- * and returns null.
- */
-async function runOperation(operation: DashboardOperation): Promise<OperationProgress | null> {
+async function runOperation(operation: DashboardOperation): Promise<OperationProgress> {
   const startedAt = performance.now();
   try {
     const { message } = await performOperation(operation, apiToken.value ?? '');
     return { kind: 'done', message, tookMs: performance.now() - startedAt };
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
-    if (error.status !== 401) return { kind: 'failed', message: error.message, action: error.action };
-    storeToken(null);
-    apiToken.value = null;
-    activeDialog.value = { kind: 'unlock', pendingOperation: operation, reason: error.message };
-    return null;
+    return { kind: 'failed', message: error.message, action: error.action };
   }
 }
 

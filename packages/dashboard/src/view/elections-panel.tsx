@@ -3,7 +3,7 @@
 import type { FailoverPhaseName } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import { type Election, electionDurationMs, formatElectionTitle } from '../model/elections.ts';
-import { formatBytes, formatTimeOfDay, pluralize } from '../model/format.ts';
+import { formatBytes, formatEntryTime, formatZonedTime, pluralize } from '../model/format.ts';
 import { elections, termHistory } from '../state/store.ts';
 
 const PHASE_DESCRIPTIONS: Readonly<Record<FailoverPhaseName, string>> = {
@@ -14,11 +14,9 @@ const PHASE_DESCRIPTIONS: Readonly<Record<FailoverPhaseName, string>> = {
   'catch-up': 'The synchronous standbys catch up with the new primary; then writes resume',
 };
 
-const MAX_SHOWN = 8;
-
 /** Lists the changes of primary, with their phases drawn to scale. */
 export function ElectionsPanel(): JSX.Element {
-  const shown = elections.value.slice(0, MAX_SHOWN);
+  const shown = elections.value;
   const longestMs = Math.max(1, ...shown.map(electionDurationMs));
   const entries = shown.map((election, i) => (
     <ElectionEntry key={election.term} election={election} longestMs={longestMs} isNewest={i === 0} />
@@ -62,8 +60,8 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
           {election.totalMs !== null && `${election.totalMs} ms`}
           {election.outcome !== 'complete' && election.outcome.replace('-', ' ')}
         </strong>
-        <time dateTime={new Date(election.startedAtMs).toISOString()}>
-          {formatTimeOfDay(election.startedAtMs, 'milliseconds')}
+        <time dateTime={new Date(election.startedAtMs).toISOString()} title={formatZonedTime(election.startedAtMs)}>
+          {formatEntryTime(election.startedAtMs, Date.now())}
         </time>
       </div>
       {election.phases.length > 0 && <Phases election={election} longestMs={longestMs} />}

@@ -11,7 +11,7 @@ import {
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { EVENT_GROUPS, type EventGroup, eventSeverity, matchesEventFilter } from '../model/events.ts';
-import { formatTimeOfDay, pluralize } from '../model/format.ts';
+import { formatEntryTime, formatZone, formatZonedTime, pluralize } from '../model/format.ts';
 import { clusterEvents, eventFilter } from '../state/store.ts';
 import { MessageText } from './message-text.tsx';
 
@@ -42,6 +42,7 @@ export function EventsPanel(): JSX.Element {
           {matching.length === entries.length
             ? pluralize(matching.length, 'event')
             : `${matching.length} of ${pluralize(entries.length, 'event')}`}
+          {`, times in ${formatZone(Date.now())}`}
         </span>
       </header>
       <div class="filter">
@@ -70,7 +71,7 @@ export function EventsPanel(): JSX.Element {
           </button>
         </div>
       </div>
-      <ol class="event-list" tabIndex={0} aria-label="Events, newest first">
+      <ol class="event-list" tabIndex={0} aria-label="Events, newest first" onKeyDown={moveFocus}>
         {matching.slice(0, MAX_SHOWN).map(entry => (
           <EventEntry key={entry.event.id} entry={entry} />
         ))}
@@ -94,13 +95,21 @@ export function RecentEvents({
 }): JSX.Element {
   const entries = summarizeEvents(events).slice(-limit).reverse();
   return (
-    <ol class="event-list">
+    <ol class="event-list" tabIndex={0} aria-label="Recent events" onKeyDown={moveFocus}>
       {entries.map(entry => (
         <EventEntry key={entry.event.id} entry={entry} />
       ))}
       {entries.length === 0 && <li class="empty">None.</li>}
     </ol>
   );
+}
+
+/** A list of events is one tab stop, and the arrow keys move through its entries. */
+function moveFocus(event: KeyboardEvent): void {
+  if (event.key !== 'ArrowDown' && event.key !== 'ArrowUp') return;
+  const summaries = [...(event.currentTarget as HTMLElement).querySelectorAll<HTMLElement>('summary')];
+  summaries[summaries.indexOf(event.target as HTMLElement) + (event.key === 'ArrowDown' ? 1 : -1)]?.focus();
+  event.preventDefault();
 }
 
 function EventEntry({
@@ -112,15 +121,17 @@ function EventEntry({
   const details = Object.entries({ kind: event.kind, term: event.term, ...event.inputs });
   return (
     <li class={`event tone-${isUnresolvedAlarmEnding(event) ? 'warning' : severity}`}>
-      <time dateTime={new Date(event.atMs).toISOString()}>{formatTimeOfDay(event.atMs, 'milliseconds')}</time>
+      <time dateTime={new Date(event.atMs).toISOString()} title={formatZonedTime(event.atMs)}>
+        {formatEntryTime(event.atMs, Date.now())}
+      </time>
       <span class="kind">{getEventLabel(event)}</span>
       <span class="who">{event.member}</span>
       <span class="message">
         <MessageText text={event.message} />
-        {count > 1 && ` (${count} times, last at ${formatTimeOfDay(lastAtMs)})`}
+        {count > 1 && ` (${count} times, last at ${formatEntryTime(lastAtMs, Date.now())})`}
       </span>
       <details>
-        <summary>details</summary>
+        <summary tabIndex={-1}>details</summary>
         <code>{details.map(([name, value]) => `${name}=${value}`).join('  ')}</code>
       </details>
     </li>

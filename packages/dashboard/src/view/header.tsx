@@ -1,8 +1,7 @@
 // The bar at the top of the page.
 
 import type { JSX } from 'preact';
-import { storeToken } from '../api/token.ts';
-import { activeDialog, apiToken, clusterStatus, connectionState } from '../state/store.ts';
+import { apiToken, askForToken, clusterStatus, connectionState } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { OperationButton } from './operation-button.tsx';
 import { TourButton } from './tour.tsx';
@@ -58,17 +57,12 @@ function ClusterActions(): JSX.Element {
 function LockButton(): JSX.Element {
   if (apiToken.value === null) {
     return (
-      <button
-        type="button"
-        class="button button-lock"
-        onClick={() => (activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null })}
-      >
+      <button type="button" class="button button-lock" onClick={() => askForToken()}>
         <Icon name="lock" /> Unlock page
       </button>
     );
   }
   const lock = (): void => {
-    storeToken(null);
     apiToken.value = null;
   };
   return (

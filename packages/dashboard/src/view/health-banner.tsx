@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { summarizeArchive } from '../model/archive.ts';
-import { formatTimeOfDay } from '../model/format.ts';
+import { formatZonedTime } from '../model/format.ts';
 import { buildHealthNotices, type HealthNotice } from '../model/notices.ts';
 import { summarizeProtection } from '../model/protection.ts';
 import { clusterStatus, connectionState, elections, resourceUsage } from '../state/store.ts';
@@ -57,15 +57,17 @@ function KeyFigures(): JSX.Element {
   const cluster = clusterStatus.value;
   const change = cluster?.primarySince?.kind === 'setup' ? undefined : cluster?.primarySince;
   const lastElection = elections.value.find(election => election.outcome === 'complete');
-  const currentElection = cluster?.primary && lastElection?.to === cluster.primary ? lastElection : null;
+  // An elected primary has its role a moment before it accepts writes.
+  const primary = cluster?.verdict === 'no-primary' ? null : cluster?.primary;
+  const currentElection = primary && lastElection?.to === primary ? lastElection : null;
   const protection = cluster && summarizeProtection(cluster);
   return (
     <dl class={cluster?.archive ? 'facts with-archive' : 'facts'}>
       <div>
         <dt>Primary</dt>
-        <dd>{cluster ? (cluster.primary ?? 'none') : '–'}</dd>
+        <dd>{cluster ? (primary ?? 'none') : '–'}</dd>
         <dd class="aside" title={currentElection?.reason}>
-          {currentElection ? `since ${formatTimeOfDay(currentElection.endedAtMs)}` : '\u00a0'}
+          {currentElection ? `since ${formatZonedTime(currentElection.endedAtMs)}` : '\u00a0'}
         </dd>
       </div>
       <div>

@@ -126,7 +126,8 @@ function buildPlotOptions(
       },
       {
         ...axis,
-        size: 62,
+        // The canvas would cut off a long label, such as the lag of a delayed replica.
+        size: (_, labels: string[] | null) => Math.max(62, ...(labels ?? []).map(({ length }) => 18 + 7 * length)),
         // A low chart needs close ticks to show more than 0, and a high one wide ticks to show round numbers.
         space: plot => plot.height / 6,
         ...(props.usesBinaryTicks ? { incrs: [...BINARY_TICK_STEPS] } : {}),

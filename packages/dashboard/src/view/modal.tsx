@@ -1,7 +1,7 @@
 // The modal frame that all dialogs share.
 
 import type { ComponentChildren, JSX } from 'preact';
-import { useEffect, useRef } from 'preact/hooks';
+import { useLayoutEffect, useRef } from 'preact/hooks';
 
 interface ModalProps {
   readonly title: string;
@@ -12,7 +12,8 @@ interface ModalProps {
 /** Wraps the native `<dialog>` element, which traps the focus, closes on Escape, and restores the focus afterwards. */
 export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
   const element = useRef<HTMLDialogElement>(null);
-  useEffect(() => {
+  // The browser restores the focus only if the dialog closes before it leaves the document.
+  useLayoutEffect(() => {
     const dialogElement = element.current!;
     dialogElement.showModal();
     return () => dialogElement.close();

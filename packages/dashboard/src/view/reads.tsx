@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import type { PrimaryReadReason } from '../../../server/src/api/types.ts';
 import { formatCount, formatPercent, pluralize } from '../model/format.ts';
-import { activeDialog, apiToken, clusterStatus } from '../state/store.ts';
+import { apiToken, askForToken, clusterStatus } from '../state/store.ts';
 import { MessageText } from './message-text.tsx';
 
 export function ReadsPanel(): JSX.Element {
@@ -17,7 +17,7 @@ export function ReadsPanel(): JSX.Element {
       <header class="panel-head">
         <h2 id="read-routes-title">Reads on replicas</h2>
         {apiToken.value === null && reads !== undefined && reads.reasons.length > 0 && (
-          <button type="button" class="button" onClick={askForToken}>
+          <button type="button" class="button" onClick={() => askForToken()}>
             Show statements
           </button>
         )}
@@ -43,10 +43,6 @@ export function ReadsPanel(): JSX.Element {
       )}
     </section>
   );
-}
-
-function askForToken(): void {
-  activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
 }
 
 function ReasonItem({ reason, total }: { readonly reason: PrimaryReadReason; readonly total: number }): JSX.Element {

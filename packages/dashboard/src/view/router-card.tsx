@@ -23,7 +23,7 @@ export function RouterCard({
   readonly rates: StatementRates | null;
 }): JSX.Element {
   const { router, endpoints } = status;
-  const replicaReadFraction = rates?.replicaReadFraction ?? null;
+  const replicaShare = status.reads?.replicaShare ?? null;
   return (
     <article class={`card router${router.held > 0 ? ' holding' : ''}`} style={positionStyle(rect)}>
       <header>
@@ -38,7 +38,11 @@ export function RouterCard({
         <Figure name="Reads/s" highlight="reads">
           {formatRate(rates?.readsTotal ?? null)}
         </Figure>
-        <Figure name="On replicas">{replicaReadFraction === null ? '–' : formatPercent(replicaReadFraction)}</Figure>
+        <Figure name="On replicas">
+          <span title="Of the last minute's reads, not counting those in write transactions">
+            {replicaShare === null ? '–' : formatPercent(replicaShare)}
+          </span>
+        </Figure>
         <Figure name="Waiting" highlight={router.held > 0 ? 'held' : undefined}>
           {formatCount(router.held)}
         </Figure>

@@ -5,19 +5,21 @@ import type { JSX } from 'preact';
 import type { StatementStatisticsResponse } from '../../../server/src/api/types.ts';
 import { ApiError, fetchStatementStatistics } from '../api/client.ts';
 import { formatCount, formatDuration } from '../model/format.ts';
-import { activeDialog, apiToken } from '../state/store.ts';
+import { apiToken, askForToken, onLock } from '../state/store.ts';
 import { MessageText } from './message-text.tsx';
 import { StatementTable } from './statements.tsx';
 
 /** The last response, or the text of the last error. */
 const statistics = signal<StatementStatisticsResponse | string | null>(null);
 
+onLock(() => (statistics.value = null));
+
 async function load(): Promise<void> {
-  if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
-  else
-    statistics.value = await fetchStatementStatistics(apiToken.value).catch((error: Error) =>
-      error instanceof ApiError ? `${error.message} ${error.action}` : error.message,
-    );
+  if (apiToken.value === null) return askForToken();
+  const result = await fetchStatementStatistics(apiToken.value).catch((error: Error) =>
+    error instanceof ApiError ? `${error.message} ${error.action}` : error.message,
+  );
+  if (apiToken.value !== null) statistics.value = result;
 }
 
 export function StatementStatisticsPanel(): JSX.Element {

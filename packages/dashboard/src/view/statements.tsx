@@ -2,13 +2,8 @@
 
 import type { JSX } from 'preact';
 import { formatCount, formatDuration } from '../model/format.ts';
-import { type StatementStatsOrder, sortStatementStats } from '../model/statement-stats.ts';
-import {
-  filterStatements,
-  matchesStatementFilter,
-  type StatementFilter,
-  type StatementListItem,
-} from '../model/statements.ts';
+import { filterStatementStats, type StatementStatsOrder, sortStatementStats } from '../model/statement-stats.ts';
+import { filterStatements, type StatementFilter, type StatementListItem } from '../model/statements.ts';
 import {
   recentStatements,
   statementFilter,
@@ -18,7 +13,7 @@ import {
   unwatchStatements,
   watchStatements,
 } from '../state/statements.ts';
-import { activeDialog, apiToken } from '../state/store.ts';
+import { apiToken, askForToken } from '../state/store.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
@@ -58,8 +53,8 @@ export function StatementsPanel(): JSX.Element {
 
 function toggleWatching(): void {
   if (statementStreamState.value) unwatchStatements();
-  else if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
-  else watchStatements(apiToken.value);
+  else if (apiToken.value === null) askForToken();
+  else void watchStatements(apiToken.value);
 }
 
 function LiveStatements(): JSX.Element {
@@ -125,10 +120,8 @@ function RecentStatements(): JSX.Element {
 
 /** Lists the slowest or most frequent statements. Statements that differ only in their literals share a row. */
 function StatementStatsTable({ order }: { readonly order: StatementStatsOrder }): JSX.Element {
-  const filter = statementFilter.value;
-  const matching = sortStatementStats(statementStats.value.values(), order)
-    .filter(({ kind, text, members }) => matchesStatementFilter(filter, kind, `${text} ${members.join(' ')}`))
-    .slice(0, MAX_ROWS_SHOWN);
+  const sorted = sortStatementStats(statementStats.value.values(), order);
+  const matching = filterStatementStats(sorted, statementFilter.value).slice(0, MAX_ROWS_SHOWN);
   return (
     <StatementTable
       label={VIEW_LABELS[order]}

@@ -1,6 +1,7 @@
 // The topology diagram: cards for the router and the members, and arrows for writes, reads and WAL.
 
 import type { JSX } from 'preact';
+import { useLayoutEffect, useState } from 'preact/hooks';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatRate, pluralize } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
@@ -12,6 +13,7 @@ import {
   computeRouterArrow,
   type DiagramArrow,
   type DiagramLayout,
+  MIN_CARD_HEIGHT,
 } from '../model/topology.ts';
 import { clusterStatus, connectionState, elections, latestChartSample } from '../state/store.ts';
 import { useElementSize } from './hooks.ts';
@@ -40,7 +42,15 @@ export function TopologyPanel(): JSX.Element {
   const [element, width] = useElementSize<HTMLDivElement>();
   const cluster = clusterStatus.value;
   const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
-  const layout = computeDiagramLayout(width, members.length || DEFAULT_MEMBER_COUNT);
+  // The cards grow until their wrapped text fits. They shrink only with another width, so that they do not jump.
+  const [grown, setGrown] = useState({ width, height: MIN_CARD_HEIGHT });
+  const cardHeight = grown.width === width ? grown.height : MIN_CARD_HEIGHT;
+  useLayoutEffect(() => {
+    const cards = [...element.current!.querySelectorAll('.member')];
+    const overflow = Math.max(0, ...cards.map(card => card.scrollHeight - card.clientHeight));
+    if (overflow > 0) setGrown({ width, height: cardHeight + overflow });
+  });
+  const layout = computeDiagramLayout(width, members.length || DEFAULT_MEMBER_COUNT, cardHeight);
   const flows = cluster ? buildFlows(cluster, members, layout, latestChartSample.value?.rates ?? null) : [];
   return (
     <section class="panel topology" aria-label="Topology">

@@ -4,7 +4,7 @@ import type { JSX } from 'preact';
 import { useEffect, useRef } from 'preact/hooks';
 import type { TourChapter } from '../../../server/src/api/types.ts';
 import { formatCount, formatRate } from '../model/format.ts';
-import { activeDialog, apiToken } from '../state/store.ts';
+import { apiToken, askForToken } from '../state/store.ts';
 import {
   answerQuiz,
   closeTour,
@@ -37,7 +37,9 @@ export function TourButton(): JSX.Element {
 }
 
 function toggleTour(): void {
-  void (tourStatus.value === null ? openTour() : closeTour(apiToken.value));
+  if (tourStatus.value === null) void openTour();
+  else if (tourStatus.value.state !== 'on' || apiToken.value !== null) void closeTour(apiToken.value);
+  else askForToken("The tour's blog is running, and stopping it needs the token.");
 }
 
 /** Shows the chapters, which the user plays one after another. All figures are measured on this cluster. */
@@ -81,7 +83,7 @@ export function TourPanel(): JSX.Element | null {
 
 function ChapterIntro({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
   const play = (): void => {
-    if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
+    if (apiToken.value === null) askForToken();
     else void playChapter(chapter.id, apiToken.value);
   };
   // Focus the play button, so that Enter plays the chapter that was just opened.
@@ -171,6 +173,7 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
               : `choice ${i === chapter.right ? 'choice-right' : i === selectedChoice ? 'choice-wrong' : 'choice-other'}`
           }
           aria-pressed={selectedChoice === i}
+          aria-disabled={selectedChoice !== undefined}
           onClick={() => answerQuiz(chapter.id, i)}
         >
           {selectedChoice !== undefined && i === chapter.right && <Icon name="check" />}

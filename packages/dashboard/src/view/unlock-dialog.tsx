@@ -2,13 +2,13 @@
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
+import { findTokenRefusal } from '../api/client.ts';
 import type { DashboardOperation } from '../api/operation.ts';
-import { storeToken } from '../api/token.ts';
 import { activeDialog, apiToken, closeDialog } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 
-/** Asks for the operator's token. The token is not validated until the first operation uses it. */
+/** Asks for the operator's token, and lets the API check it. */
 export function UnlockDialog({
   pendingOperation,
   reason,
@@ -17,19 +17,24 @@ export function UnlockDialog({
   readonly reason: string | null;
 }): JSX.Element {
   const [text, setText] = useState('');
-  const unlock = (event: Event): void => {
+  const [refusal, setRefusal] = useState(reason);
+  const unlock = async (event: Event): Promise<void> => {
     event.preventDefault();
     const entered = text.trim();
     if (entered === '') return;
-    storeToken(entered);
+    const dialog = activeDialog.value;
+    const found = await findTokenRefusal(entered);
+    setRefusal(found);
+    // The user may have cancelled during the check.
+    if (found !== null || activeDialog.value !== dialog) return;
     apiToken.value = entered;
     activeDialog.value = pendingOperation ? { kind: 'confirm', operation: pendingOperation } : { kind: 'none' };
   };
   return (
     <Modal title="Unlock this page" onClose={closeDialog}>
-      {reason && (
+      {refusal && (
         <p class="callout tone-danger" role="alert">
-          {reason}
+          {refusal}
         </p>
       )}
       <p>
@@ -37,7 +42,7 @@ export function UnlockDialog({
         directory. The dashboard link that <code>understudy up</code> prints in a terminal already contains it. A proxy
         for external servers has the <code>UNDERSTUDY_TOKEN</code> with which it was started.
       </p>
-      <form onSubmit={unlock}>
+      <form onSubmit={event => void unlock(event)}>
         <label class="field">
           Token
           <input
