@@ -201,7 +201,8 @@ const clientSchema = objectOf<ReportedClient>({
   state: text,
   stateAgeMs: count,
   stateTag: text,
-  transactionTag: text,
+  // During a rolling upgrade, a proxy may not report it yet.
+  transactionTag: text.default(''),
   transactionAgeMs: count.nullable(),
   waitEvent: text.nullable(),
   pins: z.array(text),
