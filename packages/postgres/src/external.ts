@@ -8,7 +8,7 @@ export {
 } from './import/extract/earlier-server.ts';
 export { dumpToFile, extractDatabase } from './import/extract/extract-database.ts';
 export { type ExtractionResult, extractTables } from './import/extract/extract-tables.ts';
-export { findTables, listTablesOfSchemas } from './import/extract/table-selection.ts';
+export { addReferencingTables, findTables, listTablesOfSchemas } from './import/extract/table-selection.ts';
 export type { ImportJournal, ImportProgress } from './import/journal.ts';
 export { stopLeftoverPostmaster, withLocalServer } from './import/local-server.ts';
 export { queryColumn } from './import/logical/catalog.ts';

@@ -109,6 +109,7 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
 
   it('G8: a truncated table comes back under another name, and restricts no other table', further, async () => {
     await create('emptied', SHOP_SQL);
+    await query('emptied', 'INSERT INTO shop.refunds VALUES (1)');
     await query('emptied', 'VACUUM FULL shop.payments');
     await query(
       'emptied',
@@ -124,7 +125,8 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
       /back in emptied as shop.payments_restored[^]*NOT BROUGHT BACK: constraint payments_customer_fkey/,
     );
     expect(await query('emptied', 'SELECT count(*)::int FROM shop.payments_restored')).toEqual([5]);
-    await query('emptied', 'DROP TABLE shop.payments_restored');
+    expect(await query('emptied', 'TABLE shop.refunds_restored')).toEqual([1]);
+    await query('emptied', 'DROP TABLE shop.payments_restored, shop.refunds_restored');
     expect(await dump('emptied')).toBe(present);
   });
 
@@ -163,6 +165,33 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
       ).toEqual([5, 3]);
     },
   );
+
+  it('what CASCADE took from other tables is named, and the SQL restores values too', further, async () => {
+    await create(
+      'cascaded',
+      `CREATE SCHEMA lib; CREATE EXTENSION citext SCHEMA lib; CREATE TABLE lib.books (id serial, title lib.citext);
+       CREATE SEQUENCE lib.tickets; SELECT setval('lib.tickets', 70); CREATE MATERIALIZED VIEW shelf AS TABLE lib.books;
+       CREATE TYPE lib.mood AS ENUM (); CREATE FUNCTION lib.ok(int) RETURNS bool LANGUAGE sql AS 'SELECT true';
+       CREATE TABLE loans (id int DEFAULT nextval('lib.books_id_seq') CHECK (lib.ok(id)), moods lib.mood[] DEFAULT '{}')`,
+    );
+    const whole = await dump('cascaded');
+    await query('cascaded', 'DROP SCHEMA lib CASCADE');
+    const { omitted } = await extractJson('--before', 'drop schema lib');
+    for (const { sql } of omitted) await query('cascaded', sql);
+    expect(await dump('cascaded')).toBe(whole);
+    expect(await query('cascaded', "SELECT nextval('lib.tickets')::int")).toEqual([71]);
+  });
+
+  it('a referenced partition comes back beside its original, with a name in LATIN1', further, async () => {
+    await query('postgres', "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0");
+    await query(
+      'latin',
+      `CREATE TABLE years (name text PRIMARY KEY) PARTITION BY LIST (name); CREATE TABLE année PARTITION OF years DEFAULT;
+       CREATE TABLE uses (name text REFERENCES years); INSERT INTO years VALUES ('é'); INSERT INTO uses VALUES ('é')`,
+    );
+    await extractJson('--database', 'latin', '--table', 'année');
+    expect(await query('latin', 'TABLE année_restored UNION ALL TABLE years')).toEqual(['é', 'é']);
+  });
 
   it('a dropped database comes back, and an existing one only under another name', further, async () => {
     await create(

@@ -26,7 +26,7 @@ export function parseDumpEntries(list: string): readonly DumpEntry[] {
 
 /** Each list is in the dump's order. */
 export interface ExtractionPlan {
-  /** The tables with their parts, and the missing schemas, types, functions and sequences that they need. */
+  /** The tables with their parts, and the missing schemas, extensions, types, functions and sequences that they need. */
   readonly required: readonly DumpEntry[];
   /** Links to other tables, which may have changed since: foreign keys, and a partition's place in its table. */
   readonly links: readonly DumpEntry[];
@@ -35,7 +35,7 @@ export interface ExtractionPlan {
 }
 
 /** What tables can need, and is made without rows or files. */
-const RECREATED = /^(SCHEMA|TYPE|SHELL TYPE|DOMAIN|FUNCTION|SEQUENCE|COLLATION|OPERATOR|TEXT SEARCH) /;
+const RECREATED = /^(SCHEMA|EXTENSION|TYPE|SHELL TYPE|DOMAIN|FUNCTION|SEQUENCE|COLLATION|OPERATOR|TEXT SEARCH) /;
 
 /**
  * @param members The keys of the tables, and of all that is dropped with them without CASCADE.

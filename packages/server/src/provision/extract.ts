@@ -11,6 +11,7 @@ import { readdirSync } from '@understudy/os/fs';
 import type { Credentials, Endpoint } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
 import {
+  addReferencingTables,
   dumpToFile,
   type Extraction,
   type ExtractionResult,
@@ -174,13 +175,14 @@ async function extractFrom(
     report('begin', `loading ${formatBytes(bytes)} of tables and indexes`);
   };
   const removed = bringsTablesBack(request) && request.tables.length === 0 ? before!.statement : null;
-  const tables =
+  const named =
     removed?.kind === 'schema'
       ? await listTablesOfSchemas(
           extraction,
           removed.names.map(each => each.name),
         )
       : await findTables(extraction, removed?.names ?? request.tables, before?.removal.oid ?? 0);
+  const tables = removed?.kind === 'truncate' ? await addReferencingTables(extraction, named) : named;
   if (dumpPath !== undefined) {
     report('begin', `writing ${dumpPath}`);
     return { database, restoredAs: null, ...(await dumpToFile(extraction, tables, dumpPath)) };

@@ -14,7 +14,7 @@ import {
   requireSafeDefinitions,
 } from './earlier-server.ts';
 import type { ExtractionResult, TableOptions } from './extract-tables.ts';
-import { listMembers, quoteMember, type Table } from './table-selection.ts';
+import { buildSelectionArgs, isTable, listMembers, type Table } from './table-selection.ts';
 
 const { escapeIdentifier } = pg;
 const NO_TABLES = { tables: [], alsoRestored: [], createdRoles: [], omitted: [] };
@@ -116,16 +116,14 @@ export async function dumpToFile(
   path: string,
 ): Promise<ExtractionResult> {
   const { earlier, programs, signal } = extraction;
-  const members =
-    tables.length === 0
-      ? null
-      : (await listMembers(extraction, tables)).filter(({ kind }) => kind === 'r' || kind === 'p');
-  const emptyTables = await listUnloggedTables(extraction, members && members.map(({ oid }) => oid));
+  const oids =
+    tables.length === 0 ? null : (await listMembers(extraction, tables)).filter(isTable).map(({ oid }) => oid);
+  const emptyTables = await listUnloggedTables(extraction, oids);
   await runStatements(earlier, REMOVE_PASSWORDS, signal);
   const partial = `${path}.${randomUUID()}.partial`;
   await writeFile(partial, '', { flag: 'wx', mode: 0o600 });
   try {
-    const selection = members?.map(member => `--table=${quoteMember(member)}`) ?? [];
+    const selection = oids === null ? [] : await buildSelectionArgs(extraction, oids);
     await programs.dumpBytes('pg_dump', earlier, [
       '--format=custom',
       '--no-subscriptions',

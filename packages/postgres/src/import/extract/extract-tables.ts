@@ -1,11 +1,8 @@
 // Copies tables from the earlier data into the running database, in one transaction.
 
-import { join } from 'node:path';
-import { type DumpEntry, parseDumpEntries, planExtraction } from '@understudy/core/archive';
+import { type DumpEntry, planExtraction } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { writeFile } from '@understudy/os/fs';
 import pg from 'pg';
-import { type Connection, withConnection } from '../../client/connection.ts';
 import { queryColumn, runStatements } from '../logical/catalog.ts';
 import {
   type Extraction,
@@ -15,18 +12,13 @@ import {
   refuse,
   requireSafeDefinitions,
 } from './earlier-server.ts';
-import { listMembers, quoteMember, renameMembers, type Table } from './table-selection.ts';
-
-/** Objects that did not come back, for one reason. */
-export interface Omission {
-  readonly objects: readonly string[];
-  readonly why: string;
-  readonly sql: string;
-}
+import { defineWithContents, findLostTableParts, type Omission, withPresenceCheck } from './omissions.ts';
+import { type Definitions, describeEntries, dumpSchema, listKeys, PG_CLASS, toRelationOids } from './schema-dump.ts';
+import { buildSelectionArgs, isTable, listMembers, quoteMember, renameMembers, type Table } from './table-selection.ts';
 
 export interface ExtractionResult {
   readonly tables: readonly { readonly name: string; readonly restoredAs: string }[];
-  /** The schemas, types, functions and sequences that the tables need, and that were gone too. */
+  /** The schemas, extensions, types, functions and sequences that the tables need, and that were gone too. */
   readonly alsoRestored: readonly string[];
   /** Roles that had been dropped. They cannot log in. */
   readonly createdRoles: readonly string[];
@@ -42,7 +34,6 @@ export interface TableOptions {
   readonly beforeLoad: (bytes: number) => Promise<void>;
 }
 
-const PG_CLASS = 1259;
 /** A link waits this long for a lock on another table, whose writers wait behind it. */
 const LINK_LOCK_TIMEOUT = '5s';
 const LINK_MARK = 'link failed: ';
@@ -56,153 +47,111 @@ export async function extractTables(
   tables: readonly Table[],
   options: TableOptions,
 ): Promise<ExtractionResult> {
-  const { earlier, programs, scratchDirectory, signal } = extraction;
-  const live = { ...extraction.primary, database: earlier.database };
+  const { earlier, programs, signal } = extraction;
   const chosen = options.name === undefined ? null : { oid: tables[0]!.oid, name: options.name };
   const renamed = await renameMembers(extraction, await listMembers(extraction, tables), chosen);
   const members = await listMembers(extraction, tables);
-  const dump = await programs.dumpBytes('pg_dump', earlier, [
-    '--format=custom',
-    '--schema-only',
-    '--encoding=UTF8',
-    '--quote-all-identifiers',
-  ]);
-  const entries = parseDumpEntries(await programs.readDump(dump, ['--list', '--verbose']));
-  const absent = tables.find(({ oid }) => !entries.some(({ key }) => key === `${PG_CLASS} ${oid}`));
-  if (absent) throw refuse(`${absent.name} belongs to an extension`, 'Use --as or --dump for the whole database.');
   const memberKeys = new Set(members.map(({ key }) => key));
-  const connectionOptions = { timeoutMs: null, signal, applicationName: 'understudy_copy' };
-  const plan = await withConnection({ ...earlier, protocol: 'sql' }, connectionOptions, before =>
-    withConnection({ ...live, protocol: 'sql' }, connectionOptions, now =>
-      planExtraction(entries, memberKeys, key => isPresent(before, now, key)),
-    ),
-  );
-  const toSql = async (selected: readonly DumpEntry[], ...args: readonly string[]): Promise<string> => {
-    const list = join(scratchDirectory, 'entries');
-    await writeFile(list, selected.map(({ id }) => `${id};\n`).join(''));
-    return await programs.readDump(dump, ['--use-list', list, ...args]);
-  };
-  const describe = (selected: readonly DumpEntry[]): Promise<readonly string[]> =>
-    describeEntries(extraction, selected);
-
-  // A copy beside its original gets no foreign key to other tables, which would keep their rows from being deleted.
-  const unlinked = await queryColumn(
-    earlier,
-    `SELECT tableoid || ' ' || oid FROM pg_constraint WHERE contype = 'f' AND conrelid = ANY ('{${[...renamed]}}')
-       AND confrelid <> ALL ('{${members.map(({ oid }) => oid)}}')`,
-    signal,
-  );
-  const skipped = new Set(plan.links.filter(({ key }) => unlinked.includes(key ?? '')).map(({ id }) => id));
-  const isSkipped = ({ id, dependencies }: DumpEntry): boolean => [id, ...dependencies].some(each => skipped.has(each));
-  const links: Omit<Omission, 'why'>[] = [];
-  for (const entry of plan.links.filter(each => !isSkipped(each)))
-    links.push({ objects: await describe([entry]), sql: toStatements(await toSql([entry])) });
-
-  const keys = memberKeys.union(new Set(plan.required.flatMap(({ key }) => key ?? [])));
-  const oids = members.filter(({ kind }) => kind === 'r' || kind === 'p').map(({ oid }) => oid);
+  const oids = members.filter(isTable).map(({ oid }) => oid);
+  const dump = await dumpSchema(extraction);
+  const absent = tables.find(({ oid }) => !dump.entries.some(({ key }) => key === `${PG_CLASS} ${oid}`));
+  if (absent) throw refuse(`${absent.name} belongs to an extension`, 'Use --as or --dump for the whole database.');
+  const plan = await withPresenceCheck(extraction, isPresent => planExtraction(dump.entries, memberKeys, isPresent));
+  const keys = memberKeys.union(new Set(listKeys(plan.required)));
   const parents = await queryColumn(
     earlier,
     `SELECT '${PG_CLASS} ' || pg_partition_ancestors(unnest('{${oids}}'::oid[]))::oid`,
     signal,
   );
   await requireSafeDefinitions(extraction, keys.union(new Set(parents)));
-  const createdRoles = await listMissingRoles(extraction, keys);
-  const relations = [...keys].filter(key => key.startsWith(`${PG_CLASS} `)).map(key => key.split(' ')[1]);
-  const withData = await queryColumn(
-    earlier,
-    `SELECT format('--table="%s"."%s"', replace(nspname, '"', '""'), replace(relname, '"', '""'))
-     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p', 'S') AND c.oid = ANY ('{${relations}}')`,
-    signal,
-  );
+
+  const skipped = await findLinksOfCopies(extraction, plan.links, renamed, oids);
+  const links: Definitions[] = [];
+  for (const entry of plan.links.filter(each => !skipped.includes(each))) links.push(await dump.define([entry]));
+  // Nothing may fail after the commit, so the result is read now.
+  const omitted: Omission[] = [];
+  for (const [entries, why] of [
+    [skipped, 'a copy beside its original must not restrict other tables'],
+    [plan.dependents, 'gone too, but not part of the extracted tables'],
+  ] as const)
+    if (entries.length > 0) omitted.push({ ...(await defineWithContents(extraction, dump, entries)), why });
+  omitted.push(...(await findLostTableParts(extraction, [...plan.required, ...plan.dependents])));
   const restoredNames = await queryColumn(
     earlier,
     `SELECT oid::regclass FROM unnest('{${tables.map(({ oid }) => oid)}}'::oid[]) WITH ORDINALITY t (oid, place) ORDER BY place`,
     signal,
   );
-  const omitted: Omission[] = [];
-  const omit = async (selected: readonly DumpEntry[], why: string): Promise<void> => {
-    if (selected.length > 0)
-      omitted.push({ objects: await describe(selected), why, sql: toStatements(await toSql(selected)) });
-  };
-  await omit(plan.links.filter(isSkipped), 'a copy beside its original must not restrict other tables');
-  await omit(plan.dependents, 'gone too, but not part of the extracted tables');
-  // Nothing may fail after the commit, so the rest of the result is also read now.
   const result = {
     tables: tables.map(({ name }, index) => ({ name, restoredAs: restoredNames[index]! })),
-    alsoRestored: await describe(plan.required.filter(({ key }) => key !== null && !memberKeys.has(key))),
-    createdRoles,
+    alsoRestored: await describeEntries(
+      extraction,
+      plan.required.filter(({ key }) => key !== null && !memberKeys.has(key)),
+    ),
+    createdRoles: await listMissingRoles(extraction, keys),
     emptyTables: await listUnloggedTables(extraction, oids),
   };
-  const [before, after] = [
-    await toSql(plan.required, '--section=pre-data'),
-    await toSql(plan.required, '--section=post-data'),
-  ];
 
+  const selection = await buildSelectionArgs(extraction, toRelationOids(keys));
+  const before = await dump.toScript(plan.required, '--section=pre-data');
+  const after = await dump.toScript(plan.required, '--section=post-data');
+  async function* produceScript(): AsyncGenerator<string | Buffer> {
+    yield [...result.createdRoles.map(formatCreateRole), before].join(';\n');
+    yield* programs.streamDump(earlier, ['--data-only', '--strict-names', '--quote-all-identifiers', ...selection]);
+    yield `${after}ANALYZE ${members.filter(isTable).map(quoteMember)};\n`;
+  }
   await options.beforeLoad(members.reduce((sum, { bytes }) => sum + Number(bytes), 0));
+  const failures = await loadInOneTransaction(extraction, produceScript(), links, restoredNames[0]!);
+  return { ...result, omitted: [...failures, ...omitted] };
+}
+
+/** Returns the foreign keys from renamed tables to other tables, whose rows they would keep from being deleted. */
+async function findLinksOfCopies(
+  { earlier, signal }: Extraction,
+  links: readonly DumpEntry[],
+  renamed: ReadonlySet<string>,
+  tableOids: readonly string[],
+): Promise<readonly DumpEntry[]> {
+  const keys = await queryColumn(
+    earlier,
+    `SELECT tableoid || ' ' || oid FROM pg_constraint WHERE contype = 'f' AND conrelid = ANY ('{${[...renamed]}}')
+       AND confrelid <> ALL ('{${tableOids}}')`,
+    signal,
+  );
+  const ids = new Set(links.filter(({ key }) => keys.includes(key ?? '')).map(({ id }) => id));
+  return links.filter(({ id, dependencies }) => [id, ...dependencies].some(each => ids.has(each)));
+}
+
+/** Runs the script, which creates `table`, and then each link. Returns the links that have failed. */
+async function loadInOneTransaction(
+  { earlier, primary, programs }: Extraction,
+  script: AsyncIterable<string | Buffer>,
+  links: readonly Definitions[],
+  table: string,
+): Promise<readonly Omission[]> {
+  const live = { ...primary, database: earlier.database };
   // psql's own --single-transaction would commit whatever has arrived when its input breaks off.
   let mayHaveCommitted = false;
-  async function* produceScript(): AsyncGenerator<string | Buffer> {
-    yield ['BEGIN', "SET client_encoding = 'UTF8'", ...createdRoles.map(formatCreateRole), before].join(';\n');
-    yield* programs.streamDump(earlier, ['--data-only', '--strict-names', '--quote-all-identifiers', ...withData]);
-    yield after;
-    yield `ANALYZE ${members.filter(({ oid }) => oids.includes(oid)).map(quoteMember)};\n${LINK_FUNCTION_SQL};\n`;
+  async function* produceTransaction(): AsyncGenerator<string | Buffer> {
+    yield "BEGIN; SET client_encoding = 'UTF8';\n";
+    yield* script;
+    yield `${LINK_FUNCTION_SQL};\n`;
     for (const [index, { sql }] of links.entries()) yield `SELECT pg_temp.link(${index}, ${pg.escapeLiteral(sql)});\n`;
     mayHaveCommitted = true;
     yield 'COMMIT;\n';
   }
-  const output = await programs.runStream(live, produceScript()).catch(async (error: Error) => {
-    const sql = `SELECT WHERE to_regclass(${pg.escapeLiteral(restoredNames[0]!)}) IS NOT NULL`;
+  const output = await programs.runStream(live, produceTransaction()).catch(async (error: Error) => {
+    const sql = `SELECT WHERE to_regclass(${pg.escapeLiteral(table)}) IS NOT NULL`;
     // The server reports an error of a statement, but a lost connection or a signal leaves the COMMIT open.
     if (!mayHaveCommitted || /\bERROR: /.test(error.message)) throw error;
     if ((await runStatements(live, [sql], undefined, 5000).catch(() => null))?.length === 0) throw error;
-    const outcome = `Either everything has arrived or nothing. Look whether ${restoredNames[0]} exists.`;
+    const outcome = `Either everything has arrived or nothing. Look whether ${table} exists.`;
     throw new UnderstudyError('extract-failed', { why: 'the commit was not confirmed', outcome }, { cause: error });
   });
-  const failures = output
+  return output
     .split('\n')
     .filter(line => line.startsWith(LINK_MARK))
     .map(line => {
       const [index, why] = JSON.parse(line.slice(LINK_MARK.length)) as [number, string];
       return { ...links[index]!, why };
     });
-  return { ...result, omitted: [...failures, ...omitted] };
-}
-
-/** Removes pg_restore's session settings before the first entry, its comments and its last lines. */
-function toStatements(script: string): string {
-  const start = script.indexOf('--\n-- Name: ');
-  const entries = script.slice(start, script.lastIndexOf('--\n-- PostgreSQL database dump complete'));
-  return entries
-    .replace(/^--\n-- Name: .*\n--\n\n/gm, '')
-    .replace(/\n{3,}/g, '\n\n')
-    .trim();
-}
-
-/** A part of another entry is described only if it stands alone. */
-async function describeEntries(
-  { earlier, signal }: Extraction,
-  entries: readonly DumpEntry[],
-): Promise<readonly string[]> {
-  const ids = new Set(entries.map(({ id }) => id));
-  const rows = entries
-    .filter(({ key, dependencies }) => key !== null || !dependencies.some(id => ids.has(id)))
-    .map(({ key, title }) =>
-      key === null ? pg.escapeLiteral(title) : `pg_describe_object(${key.replace(' ', ', ')}, 0)`,
-    );
-  return await queryColumn(earlier, `SELECT unnest(ARRAY[${rows}]::text[])`, signal);
-}
-
-/** Undefined objects have the SQLSTATE class 42, and undefined schemas 3F000. */
-async function isPresent(before: Connection, now: Connection, key: string): Promise<boolean> {
-  const { call } = await before.queryRow<'call'>(
-    `SELECT format('SELECT pg_get_object_address(%L, %L, %L)', type, object_names, object_args) AS call
-     FROM pg_identify_object_as_address(${key.replace(' ', ', ')}, 0)`,
-  );
-  try {
-    await now.query(call);
-    return true;
-  } catch (error) {
-    if (error instanceof pg.DatabaseError && /^(42|3F)/.test(error.code ?? '')) return false;
-    throw error;
-  }
 }

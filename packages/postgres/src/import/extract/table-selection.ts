@@ -57,6 +57,33 @@ export async function listTablesOfSchemas(
   return tables;
 }
 
+/** Adds the tables whose foreign keys lead to these. No TRUNCATE succeeds unless it empties them too. */
+export async function addReferencingTables(
+  { earlier, signal }: Extraction,
+  tables: readonly Table[],
+): Promise<readonly Table[]> {
+  const oids = `'{${tables.map(({ oid }) => oid)}}'::oid[]`;
+  const sql = `WITH RECURSIVE emptied (oid) AS (SELECT unnest(${oids}) UNION SELECT next FROM emptied JOIN (
+      SELECT confrelid, conrelid FROM pg_constraint WHERE contype = 'f' UNION ALL SELECT inhparent, inhrelid FROM pg_inherits
+    ) e (oid, next) USING (oid))
+    ${TABLES_SQL} AND c.oid IN (TABLE emptied) AND c.oid <> ALL (${oids})
+      AND c.oid NOT IN (SELECT inhrelid FROM pg_inherits WHERE inhparent IN (TABLE emptied)) ORDER BY 2`;
+  return [...tables, ...(await runStatements<'oid' | 'name'>(earlier, [sql], signal))];
+}
+
+/** Returns the options with which pg_dump takes the tables and sequences among these OIDs. */
+export function buildSelectionArgs(
+  { earlier, signal }: Extraction,
+  oids: readonly string[],
+): Promise<readonly string[]> {
+  // pg_dump reads its patterns in the dump's encoding. Other dumps are not converted, which some bytes would not survive.
+  const sql = `WITH patterns AS (
+      SELECT format('--table="%s"."%s"', replace(nspname, '"', '""'), replace(relname, '"', '""')) AS pattern
+      FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p', 'S') AND c.oid = ANY ('{${oids}}'))
+    TABLE patterns UNION SELECT '--encoding=UTF8' FROM patterns WHERE pattern ~ '[^ -~]' AND getdatabaseencoding() <> 'SQL_ASCII'`;
+  return queryColumn(earlier, sql, signal);
+}
+
 /** `kind` is the relkind of a relation, `statistics`, or null. Only those have `schema` and `name`. */
 export type Member = QueryRow<'key' | 'oid' | 'schema' | 'name' | 'bytes'>;
 
@@ -77,6 +104,8 @@ export function listMembers({ earlier, signal }: Extraction, tables: readonly Ta
       LEFT JOIN pg_namespace n ON n.oid = coalesce(relnamespace, stxnamespace) ORDER BY objid`;
   return runStatements(earlier, ['SET jit = off', sql], signal);
 }
+
+export const isTable = ({ kind }: Member): boolean => kind === 'r' || kind === 'p';
 
 export const quoteMember = ({ schema, name }: Member): string =>
   `${escapeIdentifier(schema)}.${escapeIdentifier(name)}`;
@@ -117,10 +146,15 @@ export async function renameMembers(
   });
   await runStatements(earlier, statements, signal);
   const oids = renamed.map(({ oid }) => oid);
+  const namedOids = `'{${named.map(({ oid }) => oid)}}'`;
+  // A partition cannot leave while rows refer to it. Those keys stay with the original.
+  const unlink = `SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) FROM pg_constraint
+    WHERE contype = 'f' AND conparentid = 0 AND conrelid <> ALL (${namedOids}) AND confrelid <> ALL (${namedOids})
+      AND confrelid IN (SELECT pg_partition_ancestors(unnest('{${oids}}'::oid[])))`;
   const detach = `SELECT CASE WHEN relispartition THEN format('ALTER TABLE %s DETACH PARTITION %s', inhparent::regclass, inhrelid::regclass)
       ELSE format('ALTER TABLE %s NO INHERIT %s', inhrelid::regclass, inhparent::regclass) END
     FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid
-    WHERE relkind IN ('r', 'p') AND inhrelid = ANY ('{${oids}}') AND inhparent <> ALL ('{${named.map(({ oid }) => oid)}}')`;
-  await runStatements(earlier, await queryColumn(earlier, detach, signal), signal);
+    WHERE relkind IN ('r', 'p') AND inhrelid = ANY ('{${oids}}') AND inhparent <> ALL (${namedOids})`;
+  for (const sql of [unlink, detach]) await runStatements(earlier, await queryColumn(earlier, sql, signal), signal);
   return new Set(oids);
 }
