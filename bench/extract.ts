@@ -1,5 +1,5 @@
-// Measures `understudy backup extract` of one dropped table, beside `understudy fork` followed by `pg_dump | psql`. Exits
-// with 1 if it takes more than 1.2 times as long.
+// Measures `understudy backup extract` of one dropped table, beside `understudy fork` followed by `pg_dump | psql`.
+// Exits with 1 if it takes more than 1.2 times as long.
 //
 //     npm run bench -- extract [--rows 1000000] [--other-rows 4000000] [--tables 0] [--rounds 3]
 //

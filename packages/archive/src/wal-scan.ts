@@ -162,8 +162,8 @@ async function scanSource(
 }
 
 /**
- * Yields the archived records in sections, each from the end of one base backup to the end of the next, starting with the
- * newest. A recent mistake is therefore found without reading the whole archive. `sinceMs` is the section's start.
+ * Yields the archived records in sections, each from the end of one base backup to the end of the next, starting with
+ * the newest. A recent mistake is therefore found without reading the whole archive. `sinceMs` is the section's start.
  */
 export function* listSectionsNewestFirst(
   archive: Archive,

@@ -1,5 +1,5 @@
-// The tests of `backup extract` and `--before`, for one version of PostgreSQL. The cases share a cluster, and each has its
-// own database.
+// The tests of `backup extract` and `--before`, for one version of PostgreSQL. The cases share a cluster, and each has
+// its own database.
 
 import { spawn } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
@@ -283,7 +283,10 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     const ended = waitForExit(child, '', 120_000);
     const countWaiting = async () =>
       (await holder.query("SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")).rowCount;
-    await Promise.race([until('the load', async () => (await countWaiting()) === 1), ended.then(expect.unreachable)]);
+    await Promise.race([
+      until('the load', async () => (await countWaiting()) === 1),
+      ended.then(({ stderr }) => expect.unreachable(stderr)),
+    ]);
     const [pid, , , , sockets, address] = readFileSync(
       join(cluster.data, 'extraction/data/postmaster.pid'),
       'utf8',

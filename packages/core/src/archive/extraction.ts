@@ -26,7 +26,9 @@ export function parseDumpEntries(list: string): readonly DumpEntry[] {
 
 /** Each list is in the dump's order. */
 export interface ExtractionPlan {
-  /** The tables with their parts, and the missing schemas, extensions, types, functions and sequences that they need. */
+  /**
+   * The tables with their parts, and the missing schemas, extensions, types, functions and sequences that they need.
+   */
   readonly required: readonly DumpEntry[];
   /** Links to other tables, which may have changed since: foreign keys, and a partition's place in its table. */
   readonly links: readonly DumpEntry[];

@@ -102,11 +102,13 @@ export function selectRemovals(
         ? { ...suspect, database: name, schema }
         : [];
     });
-  // An object is dropped once. A table's or schema's earlier suspects are other changes; a database's later ones are retries.
+  // An object is dropped once. A table's or schema's earlier suspects are other changes; a database's later ones are
+  // retries.
   const toKey = ({ databaseOid, oid, lsn }: Removal): string =>
     `${databaseOid} ${oid} ${kind === 'truncate' ? lsn : ''}`;
   const removals = [...Map.groupBy(named, toKey).values()].map(group => group.at(kind === 'database' ? -1 : 0)!);
-  // A name that the cluster still has does not mean a dropped database or schema of that name, unless nothing else fits.
+  // A name that the cluster still has does not mean a dropped database or schema of that name, unless nothing else
+  // fits.
   const exact = removals.filter(
     each => (database === undefined || each.database !== null) && (wanted.schema === null || each.schema !== null),
   );

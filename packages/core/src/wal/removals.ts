@@ -1,5 +1,5 @@
-// Finds the transactions in the WAL that may have dropped or truncated a named object. The WAL has no names of tables or
-// schemas, but their hashes. The results are therefore suspects, which `core/archive/removals.ts` narrows down.
+// Finds the transactions in the WAL that may have dropped or truncated a named object. The WAL has no names of tables
+// or schemas, but their hashes. The results are therefore suspects, which `core/archive/removals.ts` narrows down.
 
 import { type Lsn, MAX_NAME_BYTES } from '../cluster/index.ts';
 import { hashName, unhashOid, unhashSchema } from './catalog-hashes.ts';
@@ -138,7 +138,8 @@ export class RemovalScanner {
       .map(({ databaseOid, oid, hash }) => ({ databaseOid, oid, schemaOid: unhashSchema(hash, this.#hash) }));
     const byOid = new Map(tables.map(table => [table.oid, table]));
     if (this.#kind === 'truncate') return touched.map(table => byOid.get(table.oid) ?? table);
-    // Any name fits some schema. But a table's array type goes with it, and only the right name gives both the same one.
+    // Any name fits some schema. But a table's array type goes with it, and only the right name gives both the same
+    // one.
     const arraySchemas = new Set(rows.map(({ hash }) => unhashSchema(hash, this.#arrayTypeHash)));
     const created = new Set(touched.map(({ oid }) => oid));
     return tables.filter(({ oid, schemaOid }) => arraySchemas.has(schemaOid) && !created.has(oid));

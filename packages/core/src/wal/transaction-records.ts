@@ -21,8 +21,8 @@ export interface CommitDetails {
   /** True if the transaction dropped, truncated or rewrote a table or index. */
   readonly removesFiles: boolean;
   /**
-   * The messages of sinval.h, in their order. For a `cache` of 0 or more, `value` is the hash of a catalog row's key. For
-   * -2, it is a relation's OID.
+   * The messages of sinval.h, in their order. For a `cache` of 0 or more, `value` is the hash of a catalog row's key.
+   * For -2, it is a relation's OID.
    */
   readonly invalidations: readonly { readonly cache: number; readonly database: number; readonly value: number }[];
 }

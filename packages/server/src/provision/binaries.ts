@@ -4,7 +4,6 @@
 import { delimiter, dirname, isAbsolute, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { choosePostgresOsAccount, filterAccessible, isAccessible, type OsAccount, runCommand } from '@understudy/os';
-import { existsSync } from '@understudy/os/fs';
 import {
   condaEnvironmentPath,
   describeOutdatedMinor,
@@ -57,11 +56,10 @@ export async function findBinarySettingsFor(paths: ClusterPaths, major: number |
   const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   const { marker } = content;
-  const former = (marker.formerBinaries ?? []).filter(
-    each => !each.binDir || existsSync(join(each.binDir, 'postgres')),
-  );
-  const recorded = [marker, ...former].find(each => each.major === (major ?? marker.major));
-  return recorded ? binarySettingsFromMarker(recorded) : { provider: 'auto', binDir: null, postgresMajor: major };
+  for (const each of [marker, ...(marker.formerBinaries ?? [])].filter(one => one.major === (major ?? marker.major)))
+    if (each === marker || !each.binDir || (await isAccessible(join(each.binDir, 'postgres'))))
+      return binarySettingsFromMarker(each);
+  return { provider: 'auto', binDir: null, postgresMajor: major };
 }
 
 /**

@@ -1,5 +1,5 @@
-// Takes a database or some of its tables from an earlier moment, while the cluster keeps serving. The moment is recovered
-// once, into a temporary copy beside the members.
+// Takes a database or some of its tables from an earlier moment, while the cluster keeps serving. The moment is
+// recovered once, into a temporary copy beside the members.
 
 import { hash } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -7,7 +7,7 @@ import { estimateRestoreBytes } from '@understudy/archive';
 import { chooseRestoredName, type ObjectName, type Removal, type RemovalStatement } from '@understudy/core/archive';
 import { formatBytes, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { makePrivateDirectory } from '@understudy/os';
-import { readdirSync } from '@understudy/os/fs';
+import { readdir } from '@understudy/os/fs';
 import type { Credentials, Endpoint } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
 import {
@@ -171,7 +171,7 @@ async function extractFrom(
     report('done', 'the script has run');
   }
   const beforeLoad = async (bytes: number): Promise<void> => {
-    await requireDiskSpace(plan.paths.root, readdirSync(plan.paths.members).length, bytes);
+    await requireDiskSpace(plan.paths.root, (await readdir(plan.paths.members)).length, bytes);
     report('begin', `loading ${formatBytes(bytes)} of tables and indexes`);
   };
   const removed = bringsTablesBack(request) && request.tables.length === 0 ? before!.statement : null;

@@ -1,5 +1,5 @@
-// Finds the moment for `--before`: the transaction that dropped or truncated a named object. It reads the archived WAL and
-// the running cluster's catalog, and needs no recovery.
+// Finds the moment for `--before`: the transaction that dropped or truncated a named object. It reads the archived WAL
+// and the running cluster's catalog, and needs no recovery.
 
 import { listSectionsNewestFirst } from '@understudy/archive';
 import { type PresentDatabase, type Removal, type RemovalStatement, selectRemovals } from '@understudy/core/archive';
@@ -26,7 +26,9 @@ export interface RemovalSearch {
   readonly signal: AbortSignal;
 }
 
-/** `latest` is the plan for the end of the archive. Throws `drop-not-found`, `drop-ambiguous` and the archive's errors. */
+/**
+ * `latest` is the plan for the end of the archive. Throws `drop-not-found`, `drop-ambiguous` and the archive's errors.
+ */
 export async function findRemoval({ origin }: RestorePlan, search: RemovalSearch): Promise<Removal> {
   const { statement, database, primary, progress, signal } = search;
   const { archive, major } = origin;

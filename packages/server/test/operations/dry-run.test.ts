@@ -88,6 +88,7 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     configuredSettings: () => DEFAULT_SETTINGS,
     software: () => [],
     stop: () => undefined,
+    sendTestNotification: async () => undefined,
     listRouters: async () => [],
     watchStatements: () => () => undefined,
     wakeAgents: () => undefined,

@@ -61,6 +61,7 @@ async function operator(
     configuredSettings: () => DEFAULT_SETTINGS,
     software: () => software,
     stop: () => undefined,
+    sendTestNotification: async () => undefined,
     listRouters: async () => [],
     watchStatements: () => () => undefined,
     wakeAgents: () => undefined,

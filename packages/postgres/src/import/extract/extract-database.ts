@@ -30,8 +30,8 @@ async function omitSubscriptions({ earlier, signal }: Extraction): Promise<Extra
 }
 
 /**
- * Builds the database under `temporaryName`, closed to ordinary roles, and renames it when it is whole. A database of that
- * name is what a killed extraction has left, and is dropped. Throws like `extractTables`.
+ * Builds the database under `temporaryName`, closed to ordinary roles, and renames it when it is whole. A database of
+ * that name is what a killed extraction has left, and is dropped. Throws like `extractTables`.
  */
 export async function extractDatabase(
   extraction: Extraction,

@@ -60,8 +60,8 @@ export async function defineWithContents(
 }
 
 /**
- * Returns the columns, defaults and checks that CASCADE has taken from tables which still exist. A dump has no entries of
- * their own for most of them.
+ * Returns the columns, defaults and checks that CASCADE has taken from tables which still exist. A dump has no entries
+ * of their own for most of them.
  *
  * @param gone The objects that were dropped.
  */

@@ -76,7 +76,8 @@ export function buildSelectionArgs(
   { earlier, signal }: Extraction,
   oids: readonly string[],
 ): Promise<readonly string[]> {
-  // pg_dump reads its patterns in the dump's encoding. Other dumps are not converted, which some bytes would not survive.
+  // pg_dump reads its patterns in the dump's encoding. Other dumps are not converted, which some bytes would not
+  // survive.
   const sql = `WITH patterns AS (
       SELECT format('--table="%s"."%s"', replace(nspname, '"', '""'), replace(relname, '"', '""')) AS pattern
       FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p', 'S') AND c.oid = ANY ('{${oids}}'))
@@ -88,8 +89,8 @@ export function buildSelectionArgs(
 export type Member = QueryRow<'key' | 'oid' | 'schema' | 'name' | 'bytes'>;
 
 /**
- * Lists the tables with their partitions and children, and all that is dropped with them: indexes, sequences, constraints,
- * triggers and policies. A publication is left out, because its subscribers would have to be told.
+ * Lists the tables with their partitions and children, and all that is dropped with them: indexes, sequences,
+ * constraints, triggers and policies. A publication is left out, because its subscribers would have to be told.
  */
 export function listMembers({ earlier, signal }: Extraction, tables: readonly Table[]): Promise<readonly Member[]> {
   const sql = `WITH RECURSIVE m (classid, objid) AS (

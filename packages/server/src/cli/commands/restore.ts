@@ -28,17 +28,17 @@ import { stageRestoreBeforeRemoval } from '../../provision/restore-before-drop.t
 import { commitMemberRestore, requireMemberCanRestore } from '../../provision/restore-member.ts';
 import { loadCommandSettings } from '../../settings/load.ts';
 import type { ServiceSettings } from '../../settings/service.ts';
-import { printPlan } from '../client/run-operation.ts';
-import { stopClusterForRestore } from '../client/stop-cluster.ts';
-import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
-import { waitForRestartAndPrintConnectionInfo, waitForRestoredPrimary } from '../client/wait-for-restart.ts';
-import type { CommandContext } from '../context/command-context.ts';
 import {
   type ArchivedCluster,
   type BeforeOptions,
   parseBeforeOption,
   planRestoreBefore,
-} from '../options/earlier-moment.ts';
+} from '../client/earlier-moment.ts';
+import { printPlan } from '../client/run-operation.ts';
+import { stopClusterForRestore } from '../client/stop-cluster.ts';
+import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
+import { waitForRestartAndPrintConnectionInfo, waitForRestoredPrimary } from '../client/wait-for-restart.ts';
+import type { CommandContext } from '../context/command-context.ts';
 import { findNamedKeyFile } from '../options/key-file.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';

@@ -23,14 +23,14 @@ import {
 import { describeRemoval } from '../../../provision/find-removal.ts';
 import { describeRecoveryTarget } from '../../../provision/origin.ts';
 import { loadCommandSettings } from '../../../settings/load.ts';
-import { printPlan } from '../../client/run-operation.ts';
-import type { CommandContext } from '../../context/command-context.ts';
 import {
   type BeforeOptions,
   findArchivedCluster,
   findPrimaryLogin,
   planEarlierMoment,
-} from '../../options/earlier-moment.ts';
+} from '../../client/earlier-moment.ts';
+import { printPlan } from '../../client/run-operation.ts';
+import type { CommandContext } from '../../context/command-context.ts';
 import type { ServiceOptions } from '../../options/service.ts';
 import { createProgressView } from '../../output/progress-view.ts';
 

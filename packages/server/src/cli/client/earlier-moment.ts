@@ -13,11 +13,11 @@ import { readSecrets } from '../../cluster-dir/secrets.ts';
 import { findRemoval, type RemovalSearch } from '../../provision/find-removal.ts';
 import { planRestore, planRestoreToLatest, primaryOrFirstMember, type RestorePlan } from '../../provision/restore.ts';
 import type { ServiceSettings } from '../../settings/service.ts';
-import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { findNamedKeyFile } from './key-file.ts';
-import { parseRecoveryTargetOption } from './recovery-target.ts';
-import { loadServiceConfig, type ServiceOptions } from './service.ts';
+import { findNamedKeyFile } from '../options/key-file.ts';
+import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
+import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
+import { findLocalCluster, inspectLocalCluster } from './target.ts';
 
 export interface BeforeOptions {
   /** A statement that dropped or truncated something. */
@@ -88,7 +88,9 @@ export interface EarlierMoment {
   readonly before: { readonly statement: RemovalStatement; readonly removal: Removal } | null;
 }
 
-/** Plans the recovery for `--at` or `--before`, by default to the newest moment. Throws like {@link planRestoreBefore}. */
+/**
+ * Plans the recovery for `--at` or `--before`, by default to the newest moment. Throws like {@link planRestoreBefore}.
+ */
 export async function planEarlierMoment(
   cluster: ArchivedCluster,
   options: BeforeOptions & { readonly at?: string },
