@@ -2,7 +2,9 @@
 // its own database.
 
 import { spawn } from 'node:child_process';
+import { hash } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { hostname } from 'node:os';
 import { dirname, join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest';
@@ -205,7 +207,10 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await extractJson('--before', 'drop database lost')).toMatchObject({ restoredAs: 'lost' });
     expect(await dump('lost', '--create')).toBe(whole);
     expect((await extract('--database', 'lost', '--as', 'postgres')).stderr).toContain('the database postgres exists');
+    // This is what a kill -9 during the load leaves.
+    await create(`understudy_extract_${hash('sha256', `${hostname()} ${cluster.data}`).slice(0, 12)}`, 'SELECT');
     expect(await extractJson('--database', 'lost')).toMatchObject({ restoredAs: 'lost_restored' });
+    expect(await query('lost', "SELECT datname FROM pg_database WHERE datname ~ '_extract_'")).toEqual([]);
     expect(await dump('lost_restored')).toBe(await dump('lost'));
   });
 

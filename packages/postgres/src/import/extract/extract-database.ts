@@ -62,15 +62,17 @@ export async function extractDatabase(
   );
   await beforeLoad(Number(facts!.bytes));
   const { database, ...server } = earlier;
+  const dropTemporary = `DROP DATABASE IF EXISTS ${temporary} WITH (FORCE)`;
   await runStatements(
     server,
     [
+      // The recovered moment may have such a leftover too.
+      dropTemporary,
       `ALTER DATABASE ${escapeIdentifier(database)} RENAME TO ${temporary}`,
       `ALTER DATABASE ${temporary} CONNECTION LIMIT 0 IS_TEMPLATE false`,
     ],
     signal,
   );
-  const dropTemporary = `DROP DATABASE IF EXISTS ${temporary} WITH (FORCE)`;
   await runStatements(primary, [dropTemporary, createdRoles.map(formatCreateRole).join(';')], signal);
   async function* produceScript(): AsyncGenerator<string | Buffer> {
     yield* programs.streamDump({ ...server, database: temporaryName }, [
