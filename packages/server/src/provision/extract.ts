@@ -1,5 +1,5 @@
-// Takes a database or some of its tables from an earlier moment, while the cluster keeps serving. The moment is recovered
-// once, into a temporary copy beside the members.
+// Takes a database or some of its tables from an earlier moment, while the cluster keeps serving. The moment is
+// recovered once, into a temporary copy beside the members.
 
 import { hash } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -7,10 +7,11 @@ import { estimateRestoreBytes } from '@understudy/archive';
 import { chooseRestoredName, type ObjectName, type Removal, type RemovalStatement } from '@understudy/core/archive';
 import { formatBytes, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { makePrivateDirectory } from '@understudy/os';
-import { readdirSync } from '@understudy/os/fs';
+import { readdir } from '@understudy/os/fs';
 import type { Credentials, Endpoint } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
 import {
+  addReferencingTables,
   dumpToFile,
   type Extraction,
   type ExtractionResult,
@@ -170,17 +171,18 @@ async function extractFrom(
     report('done', 'the script has run');
   }
   const beforeLoad = async (bytes: number): Promise<void> => {
-    await requireDiskSpace(plan.paths.root, readdirSync(plan.paths.members).length, bytes);
+    await requireDiskSpace(plan.paths.root, (await readdir(plan.paths.members)).length, bytes);
     report('begin', `loading ${formatBytes(bytes)} of tables and indexes`);
   };
   const removed = bringsTablesBack(request) && request.tables.length === 0 ? before!.statement : null;
-  const tables =
+  const named =
     removed?.kind === 'schema'
       ? await listTablesOfSchemas(
           extraction,
           removed.names.map(each => each.name),
         )
       : await findTables(extraction, removed?.names ?? request.tables, before?.removal.oid ?? 0);
+  const tables = removed?.kind === 'truncate' ? await addReferencingTables(extraction, named) : named;
   if (dumpPath !== undefined) {
     report('begin', `writing ${dumpPath}`);
     return { database, restoredAs: null, ...(await dumpToFile(extraction, tables, dumpPath)) };

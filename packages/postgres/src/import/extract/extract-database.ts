@@ -14,7 +14,7 @@ import {
   requireSafeDefinitions,
 } from './earlier-server.ts';
 import type { ExtractionResult, TableOptions } from './extract-tables.ts';
-import { listMembers, quoteMember, type Table } from './table-selection.ts';
+import { buildSelectionArgs, isTable, listMembers, type Table } from './table-selection.ts';
 
 const { escapeIdentifier } = pg;
 const NO_TABLES = { tables: [], alsoRestored: [], createdRoles: [], omitted: [] };
@@ -30,8 +30,8 @@ async function omitSubscriptions({ earlier, signal }: Extraction): Promise<Extra
 }
 
 /**
- * Builds the database under `temporaryName`, closed to ordinary roles, and renames it when it is whole. A database of that
- * name is what a killed extraction has left, and is dropped. Throws like `extractTables`.
+ * Builds the database under `temporaryName`, closed to ordinary roles, and renames it when it is whole. A database of
+ * that name is what a killed extraction has left, and is dropped. Throws like `extractTables`.
  */
 export async function extractDatabase(
   extraction: Extraction,
@@ -62,15 +62,17 @@ export async function extractDatabase(
   );
   await beforeLoad(Number(facts!.bytes));
   const { database, ...server } = earlier;
+  const dropTemporary = `DROP DATABASE IF EXISTS ${temporary} WITH (FORCE)`;
   await runStatements(
     server,
     [
+      // The recovered moment may have such a leftover too.
+      dropTemporary,
       `ALTER DATABASE ${escapeIdentifier(database)} RENAME TO ${temporary}`,
       `ALTER DATABASE ${temporary} CONNECTION LIMIT 0 IS_TEMPLATE false`,
     ],
     signal,
   );
-  const dropTemporary = `DROP DATABASE IF EXISTS ${temporary} WITH (FORCE)`;
   await runStatements(primary, [dropTemporary, createdRoles.map(formatCreateRole).join(';')], signal);
   async function* produceScript(): AsyncGenerator<string | Buffer> {
     yield* programs.streamDump({ ...server, database: temporaryName }, [
@@ -116,16 +118,14 @@ export async function dumpToFile(
   path: string,
 ): Promise<ExtractionResult> {
   const { earlier, programs, signal } = extraction;
-  const members =
-    tables.length === 0
-      ? null
-      : (await listMembers(extraction, tables)).filter(({ kind }) => kind === 'r' || kind === 'p');
-  const emptyTables = await listUnloggedTables(extraction, members && members.map(({ oid }) => oid));
+  const oids =
+    tables.length === 0 ? null : (await listMembers(extraction, tables)).filter(isTable).map(({ oid }) => oid);
+  const emptyTables = await listUnloggedTables(extraction, oids);
   await runStatements(earlier, REMOVE_PASSWORDS, signal);
   const partial = `${path}.${randomUUID()}.partial`;
   await writeFile(partial, '', { flag: 'wx', mode: 0o600 });
   try {
-    const selection = members?.map(member => `--table=${quoteMember(member)}`) ?? [];
+    const selection = oids === null ? [] : await buildSelectionArgs(extraction, oids);
     await programs.dumpBytes('pg_dump', earlier, [
       '--format=custom',
       '--no-subscriptions',
