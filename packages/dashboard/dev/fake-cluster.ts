@@ -270,6 +270,8 @@ export class FakeCluster implements ClusterFacade {
     return 'postgresql://app:secret@127.0.0.1:5432/postgres';
   }
 
+  async sendTestNotification(): Promise<void> {}
+
   async verifiedUrl(): Promise<string> {
     return this.url();
   }

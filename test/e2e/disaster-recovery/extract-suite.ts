@@ -272,6 +272,15 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     },
   );
 
+  it('rows go to subscribers only with --publish', further, async () => {
+    await create('published', 'CREATE TABLE items (id int); CREATE PUBLICATION sent FOR TABLES IN SCHEMA public');
+    await query('published', "SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')");
+    const args = ['--database', 'published', '--table', 'items', '--dry-run'];
+    expect(await extract(...args)).toMatchObject({ code: 6, stderr: expect.stringContaining('the publication sent') });
+    expectSuccess(await extract(...args, '--publish'));
+    await query('published', "SELECT pg_drop_replication_slot('consumer')");
+  });
+
   it('Ctrl-C during the load leaves nothing, and only the command can reach the copy', further, async () => {
     await create(
       'stopped',

@@ -47,6 +47,8 @@ export interface ExtractRequest {
   readonly script: Buffer | undefined;
   readonly dumpPath: string | undefined;
   readonly trustsOwners: boolean;
+  /** True if publications may send the loaded rows to their subscribers. */
+  readonly mayPublish: boolean;
 }
 
 export interface ExtractEnvironment {
@@ -66,6 +68,12 @@ export function bringsTablesBack({ tables, before, name, dumpPath }: ExtractRequ
   return tables.length > 0 || (name === undefined && before !== null && before.statement.kind !== 'database');
 }
 
+/** Selects the publications of all tables or of a schema, if a slot may read them. PostgreSQL 14 has none of a schema. */
+const OPEN_PUBLICATIONS_SQL = `SELECT pubname FROM pg_publication p
+  WHERE EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
+    AND (puballtables OR EXISTS (SELECT FROM pg_depend
+      WHERE (refclassid, refobjid, classid) = (p.tableoid, p.oid, to_regclass('pg_publication_namespace'))))`;
+
 /** Refuses whatever would fail after the recovery, as far as that is known before it. Changes nothing. */
 export async function checkExtraction(
   request: ExtractRequest,
@@ -83,6 +91,15 @@ export async function checkExtraction(
     throw refuse(
       `the cluster has no database ${database ?? 'from which they were dropped'}`,
       'Use --as without --table for the whole database.',
+    );
+  const publications =
+    bringsTablesBack(request) && !request.mayPublish
+      ? await queryColumn({ ...primary, database: database! }, OPEN_PUBLICATIONS_SQL)
+      : [];
+  if (publications.length > 0)
+    throw refuse(
+      `the publication ${publications.join(', ')} takes in new tables, and their rows stop a subscriber that lacks the table or has them already`,
+      'Give each subscriber an empty table of the new name, and add --publish. Or use --as without --table, or --dump.',
     );
   if (!bringsTablesBack(request) && name !== undefined && databases.includes(name))
     throw refuse(`the database ${name} exists`, 'Choose another name.');

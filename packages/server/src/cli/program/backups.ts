@@ -73,6 +73,7 @@ export function addBackupCommands(program: Command, define: DefineCommand): void
     )
     .option('--run <file>', 'a psql script that first changes the temporary copy')
     .option('--dump <file>', 'write a dump for pg_restore, and change nothing in the cluster')
+    .option('--publish', 'load tables even if a publication would send their rows to subscribers')
     .option('--trust-owners', "load rows as the superuser even if that runs ordinary roles' functions")
     .option('--config <file>', "on several machines: the configuration file of this machine's member")
     .option(...BACKUP_OPTION)

@@ -41,6 +41,7 @@ export interface ExtractOptions extends ServiceOptions, BeforeOptions {
   readonly run?: string;
   readonly dump?: string;
   readonly trustOwners?: boolean;
+  readonly publish?: boolean;
   readonly dryRun?: boolean;
 }
 
@@ -121,7 +122,15 @@ async function parseOptions(options: ExtractOptions, cwd: string): Promise<Omit<
     options.run === undefined ? undefined : await readFile(resolve(cwd, options.run)).catch(refuseAs('--run'));
   // psql would skip the rest of each line, so a script in UTF-16 would mask nothing.
   if (script?.includes(0)) throw badOption('--run', `${options.run} is not saved as UTF-8 text`);
-  return { database, tables, name, dumpPath, script, trustsOwners: options.trustOwners ?? false };
+  return {
+    database,
+    tables,
+    name,
+    dumpPath,
+    script,
+    trustsOwners: options.trustOwners ?? false,
+    mayPublish: options.publish ?? false,
+  };
 }
 
 function describeSteps(request: ExtractRequest): readonly string[] {
