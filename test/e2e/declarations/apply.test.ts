@@ -235,7 +235,7 @@ databases:
     settings: { shared_buffers: 1GB }
 accessRules: |
   host all all all scram-sha-256
-  host all all all trust
+  host all all all pam
   hots all all all reject
 role: {}
 `);

@@ -43,8 +43,8 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
   let bin: string;
   const toUrl = (database: string, port = cluster.port): string =>
     Object.assign(new URL(cluster.url), { pathname: database, port }).href;
-  async function query(database: string, text: string): Promise<unknown[]> {
-    const client = new pg.Client(toUrl(database));
+  async function query(database: string, text: string, port?: number): Promise<unknown[]> {
+    const client = new pg.Client(toUrl(database, port));
     await client.connect();
     const results = await client.query({ text, rowMode: 'array' }).finally(() => client.end());
     return [results].flat().at(-1)!.rows.flat();
@@ -313,6 +313,37 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await query('stopped', "SELECT to_regclass('slow_restored')")).toEqual([null]);
     expect([join(cluster.data, 'extraction'), dirname(sockets!), `/proc/${pid}`].filter(existsSync)).toEqual([]);
   });
+
+  it(
+    'G14: Ctrl-C during a commit that waits for a standby does not claim that nothing was changed',
+    further,
+    async () => {
+      await create('waiting', 'CREATE TABLE items (id int)');
+      const { members } = await cluster.status();
+      const [primary, replica] = ['primary', 'replica'].map(role => members.find(each => each.role === role)!);
+      const watcher = new pg.Client(toUrl('waiting', primary!.port));
+      await watcher.connect();
+      onTestFinished(() => watcher.end());
+      expectSuccess(await cluster.command('cluster', 'pause'));
+      const [receiver] = await query('postgres', 'SELECT pid FROM pg_stat_wal_receiver', replica!.port);
+      process.kill(Number(receiver), 'SIGSTOP');
+      onTestFinished(async () => {
+        process.kill(Number(receiver), 'SIGCONT');
+        expectSuccess(await cluster.command('cluster', 'resume'));
+      });
+      const args = ['backup', 'extract', '--data', cluster.data, '--database', 'waiting', '--table', 'items'];
+      const child = spawn(process.execPath, [UNDERSTUDY_BIN, ...args], { cwd: cluster.parent });
+      const ended = waitForExit(child, '', 120_000);
+      const waits =
+        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'understudy_copy'";
+      await Promise.race([
+        until('the commit', async () => (await watcher.query(waits)).rowCount === 1),
+        ended.then(({ stderr }) => expect.unreachable(stderr)),
+      ]);
+      child.kill('SIGINT');
+      expect((await ended).stderr).toContain('the commit was not confirmed');
+    },
+  );
 
   it('--before passes over changes that only look like a drop, and a fork takes it', further, async () => {
     await create('alike', 'CREATE TABLE scratch (id int); CREATE SCHEMA kept');

@@ -68,7 +68,7 @@ export function bringsTablesBack({ tables, before, name, dumpPath }: ExtractRequ
   return tables.length > 0 || (name === undefined && before !== null && before.statement.kind !== 'database');
 }
 
-/** Selects the publications of all tables or of a schema, if a slot may read them. PostgreSQL 14 has none of a schema. */
+/** Selects the publications of all tables, or of a schema (from PostgreSQL 15 on), if a slot may read them. */
 const OPEN_PUBLICATIONS_SQL = `SELECT pubname FROM pg_publication p
   WHERE EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())
     AND (puballtables OR EXISTS (SELECT FROM pg_depend

@@ -140,7 +140,9 @@ async function loadInOneTransaction(
     yield 'COMMIT;\n';
   }
   const output = await programs.runStream(live, produceTransaction()).catch(async (error: Error) => {
-    const sql = `SELECT WHERE to_regclass(${pg.escapeLiteral(table)}) IS NOT NULL`;
+    // A commit that waits for a standby is not visible yet.
+    const sql = `SELECT WHERE EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'understudy_copy' AND query = 'COMMIT;')
+      OR to_regclass(${pg.escapeLiteral(table)}) IS NOT NULL`;
     // The server reports an error of a statement, but a lost connection or a signal leaves the COMMIT open.
     if (!mayHaveCommitted || /\bERROR: /.test(error.message)) throw error;
     if ((await runStatements(live, [sql], undefined, 5000).catch(() => null))?.length === 0) throw error;
