@@ -275,7 +275,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     await machines.whenStatus('a base backup', s => s.archive?.oldestAtMs != null);
     const writer = machines.client();
     await writer.connect();
-    await writer.query('drop table notes');
+    await writer.query('alter table notes rename to former_notes');
     await writer.end();
     const now = Date.now();
     const { archive } = await machines.whenStatus(
