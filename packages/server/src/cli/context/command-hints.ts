@@ -44,7 +44,7 @@ export function findFlagValue(argv: readonly string[], flag: string): string | n
 const COMMANDS_WITHOUT_DATA_FLAG = /^(init|cluster list|member|proxy|machine(?! move)|config (example|completion))\b/;
 /** The other commands that do not take --url, because they need the cluster's files or a member's own API. */
 const LOCAL_COMMANDS =
-  /^(up|down|destroy|logs|restore|fork|cluster finish-import|replica rebuild|backup (list|verify|delete))\b/;
+  /^(up|down|destroy|logs|restore|fork|cluster finish-import|replica rebuild|backup (list|verify|delete|extract))\b/;
 
 /**
  * Formats a command as the user types it: `status --watch` becomes `npx pg-understudy status --data ./west --watch`.
