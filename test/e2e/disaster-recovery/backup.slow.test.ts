@@ -188,7 +188,7 @@ describe('an archive', () => {
     const restored = await command('restore', '--before', 'DROP TABLE kept;', '--yes');
     expect(restored).toMatchObject({
       code: 0,
-      stderr: expect.stringMatching(/Transaction \d+ dropped kept at /) as string,
+      stderr: expect.stringMatching(/Transaction \d+ dropped kept in the database postgres at /) as string,
     });
     expect(await rows()).toBe('1000');
   });
