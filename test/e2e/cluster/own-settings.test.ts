@@ -118,7 +118,7 @@ test('G19: an edit of the file puts each setting in force, or is reported', { ta
       const warning = (await api().status()).settingsWarning ?? '';
       const isInForce = getSettingScope(key).applies === 'at-once' && (await read(key)).value === value;
       // These are invalid without a second setting or an existing file.
-      const isInvalid = /^(tls\.(cert|key|clientCa)|repository\..*)$/.test(key);
+      const isInvalid = /^(tls\.(cert|key|clientCa|providerCa)|repository\..*)$/.test(key);
       if (warning.includes('keeps its previous settings')) return isInvalid || null;
       return isInForce || warning.includes(key) || null;
     });

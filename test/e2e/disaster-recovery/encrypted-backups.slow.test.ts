@@ -86,8 +86,9 @@ describe.runIf(hasSystemWith('age', 'age-keygen', 'zstd', 'postgresql-15'))('enc
     await waitForArchive();
     renameSync(path('backups.key'), path('away.key'));
     await insert();
-    const { archive } = await cluster.waitForStatus('the alarm', status => !!status.archive?.alarm, 90_000);
-    expect(archive).toMatchObject({ alarm: 'archive-failing', why: expect.stringContaining('the key file') });
+    // A test restore that is under way may raise its own alarm first.
+    const { archive } = await cluster.waitForStatus('the alarm', status => status.archive?.alarm === 'archive-failing');
+    expect(archive!.why).toContain('the key file');
     renameSync(path('away.key'), path('backups.key'));
     await waitForArchive();
     await succeed('backup', 'verify');
