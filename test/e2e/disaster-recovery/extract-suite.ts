@@ -36,9 +36,8 @@ const SHOP_SQL = `
   CREATE TABLE refunds (payment int REFERENCES payments);
   CREATE VIEW open_payments AS SELECT id FROM payments; GRANT SELECT ON open_payments TO reader`;
 
-/** With `isQuick`, the further cases are left to the full tier. */
+/** With `isQuick`, only the first case is defined. */
 export function defineExtractTests(findBinDirectory: () => Promise<string>, isQuick: boolean): void {
-  const further = isQuick ? { tags: 'slow' } : {};
   let cluster: TestCluster;
   let bin: string;
   const toUrl = (database: string, port = cluster.port): string =>
@@ -59,6 +58,8 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expectSuccess(result);
     return result.stdout.replace(/^(SELECT pg_catalog.setval|\\(un)?restrict).*/gm, '');
   }
+  const getTemporaryName = (): string =>
+    `understudy_extract_${hash('sha256', `${hostname()} ${cluster.data}`).slice(0, 12)}`;
   const extract = (...args: string[]) => cluster.command('backup', 'extract', ...args);
   async function extractJson(...args: string[]) {
     const result = await extract(...args, '--json');
@@ -109,7 +110,9 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(existsSync(join(cluster.data, 'extraction'))).toBe(false);
   });
 
-  it('G8: a truncated table comes back under another name, and restricts no other table', further, async () => {
+  if (isQuick) return;
+
+  it('G8: a truncated table comes back under another name, and restricts no other table', async () => {
     await create('emptied', SHOP_SQL);
     await query('emptied', 'INSERT INTO shop.refunds VALUES (1)');
     await query('emptied', 'VACUUM FULL shop.payments');
@@ -132,7 +135,7 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await dump('emptied')).toBe(present);
   });
 
-  it('a dropped schema comes back with its tables and their dropped roles', further, async () => {
+  it('a dropped schema comes back with its tables and their dropped roles', async () => {
     await query('postgres', 'CREATE ROLE leaver');
     await create(
       'schemas',
@@ -146,29 +149,22 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await dump('schemas')).toBe(whole);
   });
 
-  it(
-    'a dropped partition joins its table again, and a foreign key that no longer holds is named',
-    further,
-    async () => {
-      await create(
-        'parts',
-        `${SHOP_SQL}; DROP TABLE refunds; CREATE TABLE "odd ""name" (customer int REFERENCES customers); INSERT INTO customers VALUES (3); INSERT INTO "odd ""name" VALUES (3)`,
-      );
-      await query('parts', 'DROP TABLE shop.payments_old, shop."odd ""name"; DELETE FROM shop.customers WHERE id = 3');
-      const { omitted } = await extractJson('--before', 'drop table "odd ""name", payments_old');
-      expect(omitted).toMatchObject([
-        { why: expect.stringContaining('violates foreign key'), sql: expect.stringMatching(/^ALTER TABLE/) },
-      ]);
-      expect(
-        await query(
-          'parts',
-          'SELECT count(*)::int FROM shop.payments UNION ALL SELECT customer FROM shop."odd ""name"',
-        ),
-      ).toEqual([5, 3]);
-    },
-  );
+  it('a dropped partition joins its table again, and a foreign key that no longer holds is named', async () => {
+    await create(
+      'parts',
+      `${SHOP_SQL}; DROP TABLE refunds; CREATE TABLE "odd ""name" (customer int REFERENCES customers); INSERT INTO customers VALUES (3); INSERT INTO "odd ""name" VALUES (3)`,
+    );
+    await query('parts', 'DROP TABLE shop.payments_old, shop."odd ""name"; DELETE FROM shop.customers WHERE id = 3');
+    const { omitted } = await extractJson('--before', 'drop table "odd ""name", payments_old');
+    expect(omitted).toMatchObject([
+      { why: expect.stringContaining('violates foreign key'), sql: expect.stringMatching(/^ALTER TABLE/) },
+    ]);
+    expect(
+      await query('parts', 'SELECT count(*)::int FROM shop.payments UNION ALL SELECT customer FROM shop."odd ""name"'),
+    ).toEqual([5, 3]);
+  });
 
-  it('what CASCADE took from other tables is named, and the SQL restores values too', further, async () => {
+  it('what CASCADE took from other tables is named, and the SQL restores values too', async () => {
     await create(
       'cascaded',
       `CREATE SCHEMA lib; CREATE EXTENSION citext SCHEMA lib; CREATE TABLE lib.books (id serial, title lib.citext);
@@ -184,7 +180,7 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await query('cascaded', "SELECT nextval('lib.tickets')::int")).toEqual([71]);
   });
 
-  it('a referenced partition comes back beside its original, with a name in LATIN1', further, async () => {
+  it('a referenced partition comes back beside its original, with a name in LATIN1', async () => {
     await query('postgres', "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0");
     await query(
       'latin',
@@ -195,7 +191,7 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await query('latin', 'TABLE année_restored UNION ALL TABLE years')).toEqual(['é', 'é']);
   });
 
-  it('a dropped database comes back, and an existing one only under another name', further, async () => {
+  it('a dropped database comes back, and an existing one only under another name', async () => {
     await create(
       'lost',
       `${SHOP_SQL}; RESET ROLE; ALTER DATABASE lost SET work_mem = '7MB'; ALTER DATABASE lost CONNECTION LIMIT 9`,
@@ -208,13 +204,32 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect(await dump('lost', '--create')).toBe(whole);
     expect((await extract('--database', 'lost', '--as', 'postgres')).stderr).toContain('the database postgres exists');
     // This is what a kill -9 during the load leaves.
-    await create(`understudy_extract_${hash('sha256', `${hostname()} ${cluster.data}`).slice(0, 12)}`, 'SELECT');
+    await create(getTemporaryName(), 'SELECT');
     expect(await extractJson('--database', 'lost')).toMatchObject({ restoredAs: 'lost_restored' });
     expect(await query('lost', "SELECT datname FROM pg_database WHERE datname ~ '_extract_'")).toEqual([]);
     expect(await dump('lost_restored')).toBe(await dump('lost'));
   });
 
-  it('a dump has no passwords and no masked rows, and the script changes nothing else', further, async () => {
+  it('a database comes back although a monitor has connected to it during the load', async () => {
+    await create(
+      'watched',
+      `CREATE FUNCTION wait_for_monitor() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+         WHILE current_database() <> 'watched' AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'monitor')
+           LOOP PERFORM pg_sleep(0.02), pg_stat_clear_snapshot(); END LOOP;
+         RETURN true; END $$;
+       CREATE TABLE items (id int CHECK (wait_for_monitor())); INSERT INTO items VALUES (1)`,
+    );
+    const { port } = (await cluster.status()).members.find(({ role }) => role === 'primary')!;
+    const extraction = extractJson('--database', 'watched');
+    const login = { connectionString: toUrl(getTemporaryName(), port), application_name: 'monitor' };
+    const connect = () => new pg.Client(login).on('error', () => undefined).connect();
+    const monitor = await Promise.race([until('the load', () => connect().catch(() => null)), extraction]);
+    onTestFinished(() => monitor.end());
+    await extraction;
+    expect(await query('watched_restored', 'TABLE items')).toEqual([1]);
+  });
+
+  it('a dump has no passwords and no masked rows, and the script changes nothing else', async () => {
     const { port } = (await cluster.status()).members.find(({ role }) => role === 'primary')!;
     const { password } = new URL(cluster.url);
     await create(
@@ -247,32 +262,28 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect((await dumpWith('SELECT')).stderr).toContain('dev.dump exists');
   });
 
-  it(
-    "G16: an ordinary role's function does not run as the superuser, and a failed load leaves nothing",
-    further,
-    async () => {
-      await create(
-        'checked',
-        `GRANT CREATE ON SCHEMA public TO keeper; SET ROLE keeper; CREATE FUNCTION is_valid(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
+  it("G16: an ordinary role's function does not run as the superuser, and a failed load leaves nothing", async () => {
+    await create(
+      'checked',
+      `GRANT CREATE ON SCHEMA public TO keeper; SET ROLE keeper; CREATE FUNCTION is_valid(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
        CREATE TABLE guarded (id int CHECK (is_valid(id))); INSERT INTO guarded VALUES (1)`,
-      );
-      await query(
-        'checked',
-        "DROP TABLE guarded; CREATE OR REPLACE FUNCTION is_valid(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN false; END'",
-      );
-      expect(await extract('--before', 'drop table guarded')).toMatchObject({
-        code: 6,
-        stderr: expect.stringContaining('is_valid(integer)'),
-      });
-      expect(await extract('--before', 'drop table guarded', '--trust-owners')).toMatchObject({
-        code: 1,
-        stderr: expect.stringContaining('violates check'),
-      });
-      expect(await query('checked', "SELECT to_regclass('guarded')")).toEqual([null]);
-    },
-  );
+    );
+    await query(
+      'checked',
+      "DROP TABLE guarded; CREATE OR REPLACE FUNCTION is_valid(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN false; END'",
+    );
+    expect(await extract('--before', 'drop table guarded')).toMatchObject({
+      code: 6,
+      stderr: expect.stringContaining('is_valid(integer)'),
+    });
+    expect(await extract('--before', 'drop table guarded', '--trust-owners')).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining('violates check'),
+    });
+    expect(await query('checked', "SELECT to_regclass('guarded')")).toEqual([null]);
+  });
 
-  it('rows go to subscribers only with --publish', further, async () => {
+  it('rows go to subscribers only with --publish', async () => {
     await create('published', 'CREATE TABLE items (id int); CREATE PUBLICATION sent FOR TABLES IN SCHEMA public');
     await query('published', "SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')");
     const args = ['--database', 'published', '--table', 'items', '--dry-run'];
@@ -281,7 +292,7 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     await query('published', "SELECT pg_drop_replication_slot('consumer')");
   });
 
-  it('Ctrl-C during the load leaves nothing, and only the command can reach the copy', further, async () => {
+  it('Ctrl-C during the load leaves nothing, and only the command can reach the copy', async () => {
     await create(
       'stopped',
       `CREATE FUNCTION wait(int) RETURNS bool LANGUAGE sql AS 'SELECT pg_advisory_xact_lock_shared(1) IS NOT NULL';
@@ -314,38 +325,33 @@ export function defineExtractTests(findBinDirectory: () => Promise<string>, isQu
     expect([join(cluster.data, 'extraction'), dirname(sockets!), `/proc/${pid}`].filter(existsSync)).toEqual([]);
   });
 
-  it(
-    'G14: Ctrl-C during a commit that waits for a standby does not claim that nothing was changed',
-    further,
-    async () => {
-      await create('waiting', 'CREATE TABLE items (id int)');
-      const { members } = await cluster.status();
-      const [primary, replica] = ['primary', 'replica'].map(role => members.find(each => each.role === role)!);
-      const watcher = new pg.Client(toUrl('waiting', primary!.port));
-      await watcher.connect();
-      onTestFinished(() => watcher.end());
-      expectSuccess(await cluster.command('cluster', 'pause'));
-      const [receiver] = await query('postgres', 'SELECT pid FROM pg_stat_wal_receiver', replica!.port);
-      process.kill(Number(receiver), 'SIGSTOP');
-      onTestFinished(async () => {
-        process.kill(Number(receiver), 'SIGCONT');
-        expectSuccess(await cluster.command('cluster', 'resume'));
-      });
-      const args = ['backup', 'extract', '--data', cluster.data, '--database', 'waiting', '--table', 'items'];
-      const child = spawn(process.execPath, [UNDERSTUDY_BIN, ...args], { cwd: cluster.parent });
-      const ended = waitForExit(child, '', 120_000);
-      const waits =
-        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'understudy_copy'";
-      await Promise.race([
-        until('the commit', async () => (await watcher.query(waits)).rowCount === 1),
-        ended.then(({ stderr }) => expect.unreachable(stderr)),
-      ]);
-      child.kill('SIGINT');
-      expect((await ended).stderr).toContain('the commit was not confirmed');
-    },
-  );
+  it('G14: Ctrl-C during a commit that waits for a standby does not claim that nothing was changed', async () => {
+    await create('waiting', 'CREATE TABLE items (id int)');
+    const { members } = await cluster.status();
+    const [primary, replica] = ['primary', 'replica'].map(role => members.find(each => each.role === role)!);
+    const watcher = new pg.Client(toUrl('waiting', primary!.port));
+    await watcher.connect();
+    onTestFinished(() => watcher.end());
+    expectSuccess(await cluster.command('cluster', 'pause'));
+    const [receiver] = await query('postgres', 'SELECT pid FROM pg_stat_wal_receiver', replica!.port);
+    process.kill(Number(receiver), 'SIGSTOP');
+    onTestFinished(async () => {
+      process.kill(Number(receiver), 'SIGCONT');
+      expectSuccess(await cluster.command('cluster', 'resume'));
+    });
+    const args = ['backup', 'extract', '--data', cluster.data, '--database', 'waiting', '--table', 'items'];
+    const child = spawn(process.execPath, [UNDERSTUDY_BIN, ...args], { cwd: cluster.parent });
+    const ended = waitForExit(child, '', 120_000);
+    const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'understudy_copy'";
+    await Promise.race([
+      until('the commit', async () => (await watcher.query(waits)).rowCount === 1),
+      ended.then(({ stderr }) => expect.unreachable(stderr)),
+    ]);
+    child.kill('SIGINT');
+    expect((await ended).stderr).toContain('the commit was not confirmed');
+  });
 
-  it('--before passes over changes that only look like a drop, and a fork takes it', further, async () => {
+  it('--before passes over changes that only look like a drop, and a fork takes it', async () => {
     await create('alike', 'CREATE TABLE scratch (id int); CREATE SCHEMA kept');
     await query('alike', 'CREATE TABLE invoices (id int); INSERT INTO invoices VALUES (1); DROP TABLE scratch');
     await query('alike', 'ALTER TABLE invoices ALTER id TYPE bigint; GRANT USAGE ON SCHEMA kept TO reader');

@@ -16,7 +16,7 @@ import {
 import type { ExtractionResult, TableOptions } from './extract-tables.ts';
 import { buildSelectionArgs, isTable, listMembers, type Table } from './table-selection.ts';
 
-const { escapeIdentifier } = pg;
+const { escapeIdentifier, escapeLiteral } = pg;
 const NO_TABLES = { tables: [], alsoRestored: [], createdRoles: [], omitted: [] };
 
 /** A subscription's connection string has a password, and its slot belongs to the original. */
@@ -87,7 +87,11 @@ export async function extractDatabase(
     signal.throwIfAborted();
     await runStatements(primary, [
       'SET synchronous_commit = on',
-      `ALTER DATABASE ${temporary} CONNECTION LIMIT ${facts!.connection_limit}; ALTER DATABASE ${temporary} RENAME TO ${escapeIdentifier(name)}`,
+      // The connection limit does not keep out a superuser, such as a monitor, and any session makes the rename fail.
+      `ALTER DATABASE ${temporary} ALLOW_CONNECTIONS false`,
+      `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = ${escapeLiteral(temporaryName)}`,
+      `ALTER DATABASE ${temporary} ALLOW_CONNECTIONS true CONNECTION LIMIT ${facts!.connection_limit};
+       ALTER DATABASE ${temporary} RENAME TO ${escapeIdentifier(name)}`,
     ]);
     return result;
   } catch (error) {
