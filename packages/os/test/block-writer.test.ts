@@ -38,7 +38,7 @@ it('reports a failed write', async () => {
   );
 });
 
-it('writes at most 1 MiB in a call, however much is waiting', async () => {
+it('joins waiting blocks into writes of at most 1 MiB', async () => {
   const sizes: number[] = [];
   await writeThrough(file => {
     const writev = file.writev.bind(file);

@@ -193,11 +193,15 @@ it.runIf(has('micromamba'))('a copy to a newer major version uses an installatio
   await unmanaged.asSuperuser(server, async client => {
     await client.query('create table notes as select 1 as n');
     await client.query('alter role copier superuser');
+    // Only a copy without subscriptions is loaded without WAL, and its replica must start all the same.
+    for (const action of ['disable', 'set (slot_name = none)']) await client.query(`alter subscription news ${action}`);
+    await client.query('drop subscription news');
   });
   appendFileSync(join(server.config, 'pg_hba.conf'), 'host all copier 127.0.0.1/32 scram-sha-256\n');
   await unmanaged.asSuperuser(server, client => client.query('select pg_reload_conf()'));
   expectSuccess(await withPassword(() => cluster.up('--replicas', '1', '--postgres', '18', '--from', from)));
-  const client = cluster.client();
+  const { port } = (await cluster.waitUntilHealthy()).members.find(({ role }) => role === 'replica')!;
+  const client = new pg.Client(Object.assign(new URL(cluster.url), { port }).href);
   await client.connect();
   expect((await client.query('table notes').finally(() => client.end())).rows).toEqual([{ n: 1 }]);
 });

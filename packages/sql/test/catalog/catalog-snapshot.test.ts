@@ -406,3 +406,16 @@ it('gives queries with the same names one list of definitions, so that many text
   expect(getNames('insert into log values (1)')).toMatchObject({ relations: ['log'], hasWrites: true });
   expect(getNames('select a from log, cache')?.relations).toEqual(['log', 'cache']);
 });
+
+it.each([
+  [499, true],
+  [500, false],
+])('shares a limited number of lists of definitions: after %i, the first is still shared: %s', (count, isShared) => {
+  const relations = Array.from({ length: count }, (_, i) => ({ id: 20_000 + i, name: `t${i}` }));
+  const facts = snapshotOf({ ...SHOP, relations, functions: [], operators: [], dependencies: [], builtinCalls: [] });
+  const classifier = new SqlClassifier({ parser, facts });
+  const getNames = (sql: string) => facts.getDefinitionNames(classifier.classifyText(sql).parsed);
+  const [first] = relations.map(({ name }) => getNames(`select a from ${name}`));
+  const again = getNames('select b from t0');
+  expect([again, again === first]).toEqual([first, isShared]);
+});
