@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
+import { byTier } from '../support/tier.ts';
 import { AcknowledgedCounter } from './acknowledged.ts';
 import { AnomalyCounts, checkCounterRead, checkListRead } from './checker.ts';
 import { scheduleDisturbances } from './disturb.ts';
@@ -73,9 +74,12 @@ describe('a cluster with a delayed replica', () => {
 
   it('G4: upholds each consistency level through the proxy during a switchover and two failovers', async () => {
     // Without a duration, the schedule has only the changes of the primary.
-    const report = await runConsistency({ seed: 1, durationMs: 0, replicas: 2 });
+    const report = await runConsistency({ seed: 1, durationMs: byTier({ quick: 0, full: 9000 }), replicas: 2 });
     expect(report.disturbances).toMatchObject({ 'kill-primary': 2, switchover: 1 });
     expect(report).toMatchObject({ unexpectedErrors: [], broken: [], missing: [] });
+    // Without stale reads where they are allowed, the absence of violations would prove nothing.
     expect(report.levels.eventual.stale).toBeGreaterThan(0);
+    for (const level of ['strong', 'transaction', 'session', 'token', 'bounded'] as const)
+      expect(report.levels[level].reads, level).toBeGreaterThan(0);
   });
 });
