@@ -42,7 +42,7 @@ describe('G10: with jitter, a cluster and a plain server', () => {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('respond identically to random sessions', async () => {
+  it('respond identically to random sessions', { timeout: 600_000 }, async () => {
     const twin = new Twin(servers, 'router');
     const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, selectFeatures(undefined)));
     expect((await twin.runAll(scenarios)).filter(difference => difference !== null)).toEqual([]);

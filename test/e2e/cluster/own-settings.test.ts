@@ -26,6 +26,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   absolutePath: '/other',
   host: '127.0.0.2',
   conninfo: 'host=127.0.0.2',
+  secretUrl: 'http://127.0.0.1:1/other',
   locale: 'C',
   logLevel: 'debug',
   addresses: '127.0.0.1:1',
@@ -112,13 +113,14 @@ test('G19: an edit of the file puts each setting in force, or is reported', { ta
     // These override the file, and `config get` names them as the source.
     if (before.source === 'flag' || before.source === 'environment') continue;
     const value = key === 'postgres' ? { work_mem: '9MB' } : chooseValue(key);
+    const shown = SETTINGS[key].type === 'secretUrl' ? '(hidden)' : value;
     writeFileSync(file(), stringify(withSettings({}, [[key, value]])));
     await until(`the change of ${key} shows`, async () => {
       if (key === 'postgres') return (await query('show work_mem')) === '9MB' || null;
       const warning = (await api().status()).settingsWarning ?? '';
-      const isInForce = getSettingScope(key).applies === 'at-once' && (await read(key)).value === value;
+      const isInForce = getSettingScope(key).applies === 'at-once' && (await read(key)).value === shown;
       // These are invalid without a second setting or an existing file.
-      const isInvalid = /^(tls\.(cert|key|clientCa|providerCa)|repository\..*)$/.test(key);
+      const isInvalid = /^(tls\.(cert|key|clientCa|providerCa)|proxy\.ldapPasswordFile|repository\..*)$/.test(key);
       if (warning.includes('keeps its previous settings')) return isInvalid || null;
       return isInForce || warning.includes(key) || null;
     });
