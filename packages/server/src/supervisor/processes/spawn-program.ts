@@ -10,9 +10,18 @@ import { buildChildEnvironment } from './environment.ts';
 /**
  * These reduce a worker's peak memory (`npm run check -- memory`). V8 would take 500 MB to optimize the
  * parser's WebAssembly, and on a large machine it lets a heap grow to several times its live size.
+ * Without the memory saver, a third of the old generation is lost to fragmentation. The memory saver slows that check
+ * down unless the young generation has a fixed size.
  * The router starts a collection itself after large requests.
  */
-const PROXY_V8_FLAGS = ['--liftoff-only', '--max-semi-space-size=8', '--heap-growing-percent=15', '--expose-gc'];
+const PROXY_V8_FLAGS = [
+  '--liftoff-only',
+  '--min-semi-space-size=8',
+  '--max-semi-space-size=8',
+  '--heap-growing-percent=15',
+  '--memory-saver-mode',
+  '--expose-gc',
+];
 
 /** The children that were spawned in advance and that `spawnProgram` has not returned yet, with their programs. */
 const spares = new Map<ChildProcess, string>();
