@@ -16,7 +16,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     # The tests use Debian 12's packages, and create namespaces and mounts.
     container:
       image: node:26-bookworm
